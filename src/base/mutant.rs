@@ -462,6 +462,14 @@ mutants! {
     BallotTakenTwice "ballot-taken-twice" "P20" Skips;
     /// A node takes the ruling of a driver that another one has overtaken.
     OvertakenRulingTaken "overtaken-ruling-taken" "P20" Skips;
+    /// A shard splits although its writes go to one slot.
+    HotKeySplits "hot-key-splits" "P7" Sharding;
+    /// A shard splits although all nodes are busy.
+    SplitWithoutCapacity "split-without-capacity" "P7" Sharding;
+    /// Shards merge as soon as their data would just fit.
+    MergeWithoutMargin "merge-without-margin" "P7" Sharding;
+    /// Nights and weekends add up to the quiet time before a merge.
+    QuietTimesAddUp "quiet-times-add-up" "P7" Sharding;
     /// A link that is cut or slow never takes a detour.
     NoDetours "no-detours" "P21" Sick;
     /// A sick node keeps its leaderships.

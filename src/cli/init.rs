@@ -12,10 +12,11 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::base::limits::{COORDINATORS_MAX, SHARDS_MAX, THREADS_PER_COORDINATOR};
+use quorate::base::limits::{COORDINATORS_MAX, THREADS_PER_COORDINATOR};
 use quorate::config::Config;
 use quorate::host::{look_up, random_u64};
 
+use super::map::shards::number_or_auto;
 use super::redis_conf::RedisConf;
 use super::source::BASE_PORT;
 use super::{certificate, init_node, out, template};
@@ -26,9 +27,6 @@ const USERS: &str = "users.acl";
 /// Explains every key.
 const TEMPLATE: &str = include_str!("../../cluster-configs/three-nodes.toml");
 const NODES_MAX: usize = 99;
-/// Limits for the number of shards without `--shards`.
-const CHOSEN_SHARDS_MIN: usize = 4;
-const CHOSEN_SHARDS_MAX: usize = 32;
 /// How long to look for a machine whose name may be mistyped.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -45,11 +43,9 @@ pub struct InitOptions {
     /// Number of nodes, if all run on this machine.
     #[arg(long, default_value_t = 3)]
     nodes: usize,
-    /// Number of shards. Default: one for every two processors that a node would use on this machine, from 4 to 32.
-    ///
-    /// More shards keep more processors busy, but cost throughput while there are few clients.
-    #[arg(long, conflicts_with = "join", value_parser = clap::value_parser!(u16).range(1..=i64::from(SHARDS_MAX)))]
-    shards: Option<u16>,
+    /// A fixed number of shards. Default: auto, with which the cluster splits and merges shards by itself.
+    #[arg(long, conflicts_with = "join", value_parser = number_or_auto)]
+    shards: Option<String>,
     /// Port of the first node for Redis clients. Ports for peers start at this + 100, admin ports at + 200.
     ///
     /// Default: 7001, or the port in --from. For `quorate init node`: that of the other nodes, or the next free one.
@@ -154,7 +150,13 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         given => given.unwrap_or(BASE_PORT),
     };
     let text = config(hosts, count, base, redis.is_cluster())?;
-    let (mut text, mut why) = with_groups(&text, count, processors_of_a_node(&text)?, options.shards);
+    let mut why = String::new();
+    let mut text = with_groups(
+        &text,
+        count,
+        processors_of_a_node(&text)?,
+        options.shards.as_deref(),
+    );
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
@@ -220,31 +222,16 @@ fn processors_of_a_node(text: &str) -> Result<usize, String> {
     Ok(config.threads_of(1))
 }
 
-/// Sets the numbers of shards and coordinators for `nodes` with so many processors each. Also returns the lines that explain a choice.
-fn with_groups(text: &str, nodes: usize, processors: usize, shards: Option<u16>) -> (String, String) {
-    let (shards, why) = match shards {
-        Some(given) => (given.into(), String::new()),
-        None => choose_shards(processors),
-    };
+/// Sets the numbers of shards and coordinators for `nodes` with so many processors each.
+fn with_groups(text: &str, nodes: usize, processors: usize, shards: Option<&str>) -> String {
+    let shards = shards.filter(|shards| *shards != "auto").unwrap_or("\"auto\"");
     let coordinators =
         (nodes * processors.div_ceil(THREADS_PER_COORDINATOR)).clamp(3, COORDINATORS_MAX.into());
-    let text = text
-        .replace("\nshards = 4\n", &format!("\nshards = {shards}\n"))
+    text.replace("\nshards = 4\n", &format!("\nshards = {shards}\n"))
         .replace(
             "\ncoordinators = 3\n",
             &format!("\ncoordinators = {coordinators}\n"),
-        );
-    (text, why)
-}
-
-/// The number of shards for nodes with so many processors each, and the lines that explain it.
-fn choose_shards(processors: usize) -> (usize, String) {
-    let shards = (processors / 2).clamp(CHOSEN_SHARDS_MIN, CHOSEN_SHARDS_MAX);
-    let why = format!(
-        "It has {shards} shards: one for every two processors of a node, from {CHOSEN_SHARDS_MIN} to {CHOSEN_SHARDS_MAX}. On this machine, a \
-         node would use {processors}.\nFor other machines, change `shards` in the file before the first start, or give --shards.\n"
-    );
-    (shards, why)
+        )
 }
 
 fn is_working_directory(dir: &Path) -> bool {
@@ -541,29 +528,26 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_shards_suits_the_processors_unless_it_is_given() {
-        let chosen = [1, 2, 9, 16, 64, 1000].map(|processors| choose_shards(processors).0);
-        assert_eq!(chosen, [4, 4, 4, 8, 32, 32]);
+    fn the_cluster_chooses_its_number_of_shards_unless_it_is_given() {
         let written = |shards| {
             let dir = tempfile::tempdir().expect("a directory can be made");
             let options = InitOptions {
                 shards,
                 ..options(vec![dir.path().display().to_string()], false)
             };
-            let said = init(&options).expect("it is written");
+            init(&options).expect("it is written");
             let config = Config::load(&dir.path().join(FILE)).expect("a valid config");
-            (config.cluster.shards, said)
+            (config.cluster.shards, config.has_auto_shards())
         };
-        let (shards, said) = written(None);
-        assert!(said.contains(&format!("It has {shards} shards: ")), "{said}");
-        let (shards, said) = written(Some(7));
-        assert!(shards == 7 && !said.contains("processors"), "{shards}: {said}");
+        assert_eq!(written(None), (1, true));
+        assert_eq!(written(Some("auto".into())), (1, true));
+        assert_eq!(written(Some("7".into())), (7, false));
     }
 
     #[test]
     fn each_node_gets_a_coordinator_for_every_eight_processors() {
         let chosen = |(nodes, processors)| {
-            let (text, _) = with_groups(TEMPLATE, nodes, processors, None);
+            let text = with_groups(TEMPLATE, nodes, processors, None);
             Config::parse(&text, FILE)
                 .expect("a valid config")
                 .cluster

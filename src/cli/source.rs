@@ -241,7 +241,7 @@ impl Source {
                 None,
             ));
         }
-        let mut text = format!("{cluster}name = \"quorate\"\n");
+        let mut text = format!("{cluster}name = \"quorate\"\nshards = \"auto\"\n");
         if count < 3 {
             text += "replication = 1\n";
         }

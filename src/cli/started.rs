@@ -79,7 +79,11 @@ pub fn log(config: &Config, nodes: &[u64], origin: &Origin<'_>, look_at_memory: 
         env!("CARGO_PKG_VERSION"),
         cluster.name,
         config.nodes.len(),
-        cluster.shards,
+        if config.has_auto_shards() {
+            "auto".to_owned()
+        } else {
+            cluster.shards.to_string()
+        },
         cluster.replication,
         limits.connections,
     );
@@ -104,9 +108,14 @@ pub fn log(config: &Config, nodes: &[u64], origin: &Origin<'_>, look_at_memory: 
 pub fn greeting(config: &Config, ids: &[u64], origin: &Origin<'_>) -> String {
     let mut nodes = config.nodes.iter().filter(|node| ids.contains(&node.id));
     let clients: Vec<String> = nodes.clone().map(NodeSection::client_address).collect();
-    let (clients, shards) = (clients.join(" "), config.cluster.shards);
+    let clients = clients.join(" ");
+    let shards = if config.has_auto_shards() {
+        String::new()
+    } else {
+        format!(" ({} shards)", config.cluster.shards)
+    };
     let mut lines = vec![format!(
-        "ready: {clients} serve Redis clients ({shards} shards); Ctrl-C stops"
+        "ready: {clients} serve Redis clients{shards}; Ctrl-C stops"
     )];
     if let (Origin::Dev, Some(first)) = (origin, nodes.next()) {
         let (port, other) = (

@@ -124,6 +124,10 @@ impl Settings {
             if stored.version() <= sources.stored.version() {
                 return false;
             }
+            let (known, actions) = (sources.stored.shard_actions(), stored.shard_actions());
+            for action in actions.iter().rev().filter(|action| !known.contains(action)) {
+                tracing::info!("shards, at {}: {}", quorate_base::date::text(action.at), action.text);
+            }
             let understood = understand(stored);
             for (setting, value) in &understood {
                 sources.unstored.remove(setting);

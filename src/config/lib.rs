@@ -25,6 +25,7 @@ mod node_file;
 mod overrides;
 mod security;
 mod settings;
+mod shards;
 mod shared;
 #[cfg(test)]
 mod tests;
@@ -84,13 +85,16 @@ pub struct Config {
     /// Only for a node that has joined the cluster.
     #[serde(skip)]
     joined: Option<Box<shared::Joined>>,
+    #[serde(skip)]
+    auto_shards: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSection {
     pub name: String,
-    #[serde(default = "default_shards")]
+    /// The number with which the cluster is created. See also [`Config::has_auto_shards`].
+    #[serde(default = "default_shards", deserialize_with = "shards::number_or_auto")]
     pub shards: u16,
     #[serde(default = "default_coordinators")]
     pub coordinators: u16,
@@ -313,6 +317,7 @@ impl Config {
         let dir = Path::new(file).parent().unwrap_or(Path::new(""));
         self.tls.start_at(dir);
         self.peers.start_at(dir);
+        self.resolve_auto_shards();
         self.check()?;
         if runs_nodes {
             self.check_data_dir()?;
@@ -381,6 +386,7 @@ impl Config {
             peers: PeersSection::default(),
             nodes: (0..nodes).map(section).collect(),
             joined: None,
+            auto_shards: false,
         };
         let checked = config.check().and_then(|()| config.check_data_dir());
         checked.map_err(|wrong| fail(&wrong.key, wrong.reason))?;
@@ -458,9 +464,10 @@ impl Config {
         let c = &self.cluster;
         let ids: Vec<String> = self.founders().iter().map(ToString::to_string).collect();
         format!(
-            "{}: {} shards, {} coordinators, {} virtual nodes, {} replicas, nodes {}",
+            "{}: {} shards{}, {} coordinators, {} virtual nodes, {} replicas, nodes {}",
             c.name,
             c.shards,
+            if self.auto_shards { " (auto)" } else { "" },
             c.coordinators,
             c.virtual_nodes,
             c.replication,

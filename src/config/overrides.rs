@@ -83,6 +83,8 @@ impl Override {
             (Kind::Number, _) => {
                 let number = DeValue::parse(text).ok().map(Spanned::into_inner);
                 let number = number.filter(DeValue::is_integer);
+                // Its own parser takes "auto", and explains anything else.
+                let number = number.or_else(|| (key.name == "shards").then(|| DeValue::String(text.into())));
                 number.ok_or_else(|| wrong("a whole number"))?
             }
             (Kind::List, _) => {

@@ -32,6 +32,9 @@ struct Sections {
     archive: ArchiveSection,
     /// The nodes of the cluster's config file. They are a part of its layout, which nodes and data directories compare.
     founders: Vec<NodeId>,
+    /// Whether the cluster was created with `shards = "auto"`. Also a part of its layout.
+    #[serde(default)]
+    auto_shards: bool,
 }
 
 /// What a node that has joined a cluster knows of it in place of the cluster's config file.
@@ -92,6 +95,7 @@ impl SharedSettings {
         Ok(SharedSettings(Sections {
             cluster: serde_json::from_value(cluster)?,
             founders: self.0.founders.clone(),
+            auto_shards: self.0.auto_shards,
             ..SharedSettings::defaults()?.0
         }))
     }
@@ -127,6 +131,7 @@ impl SharedSettings {
             settings,
             archive,
             founders,
+            auto_shards,
         } = self.0.clone();
         Config {
             cluster: ClusterSection { data_dir, ..cluster },
@@ -138,6 +143,7 @@ impl SharedSettings {
             tls: TlsSection::default(),
             peers: PeersSection::default(),
             nodes,
+            auto_shards,
             joined: Some(Box::new(Joined {
                 founders,
                 placement,
@@ -182,6 +188,7 @@ impl Config {
             settings: self.settings.clone(),
             archive: self.inherited_archive(),
             founders: self.founders(),
+            auto_shards: self.auto_shards,
         })
     }
 

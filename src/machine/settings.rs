@@ -3,12 +3,28 @@
 //!
 //! The state stores names and values as text and doesn't interpret them (`config/settings/` does). Nodes of different releases know
 //! different settings, and their replicas must agree nevertheless.
+//!
+//! Names that begin with a dot are notes on this cluster's shards. They are no settings, so backups don't take them to other clusters.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use quorate_base::Millis;
+
+const AUTO_SHARDS: &str = ".auto-shards";
+const SHARD_ACTIONS: &str = ".shard-actions";
+const SHARD_ACTIONS_MAX: usize = 10;
+
+/// A split, merge or move of slots that the cluster has begun by itself.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ShardAction {
+    pub at: Millis,
+    /// The shard that has caused it, or else 0.
+    pub shard: u16,
+    /// What and why, in one line.
+    pub text: String,
+}
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredSettings {
@@ -26,6 +42,14 @@ pub enum SettingsChange {
     BackedUp(Millis),
 }
 
+impl SettingsChange {
+    /// Lets the cluster choose its number of shards, or ends that.
+    #[must_use]
+    pub fn auto_shards(is_on: bool) -> SettingsChange {
+        SettingsChange::Values([(AUTO_SHARDS.to_owned(), Some(is_on.to_string()))].into())
+    }
+}
+
 impl StoredSettings {
     /// Grows with each change. 0: nothing was ever stored.
     #[must_use]
@@ -35,8 +59,43 @@ impl StoredSettings {
 
     /// The values by name, as `CONFIG GET` shows them.
     #[must_use]
-    pub fn values(&self) -> &BTreeMap<String, String> {
-        &self.values
+    pub fn values(&self) -> BTreeMap<String, String> {
+        let mut values = self.values.clone();
+        values.retain(|name, _| !name.starts_with('.'));
+        values
+    }
+
+    /// Whether the cluster chooses its number of shards. `None`: as it was created.
+    #[must_use]
+    pub fn auto_shards(&self) -> Option<bool> {
+        self.values.get(AUTO_SHARDS)?.parse().ok()
+    }
+
+    /// The last actions, the newest first.
+    #[must_use]
+    pub fn shard_actions(&self) -> Vec<ShardAction> {
+        let parse = |line: &str| {
+            let mut parts = line.splitn(3, ' ');
+            Some(ShardAction {
+                at: parts.next()?.parse().ok()?,
+                shard: parts.next()?.parse().ok()?,
+                text: parts.next()?.into(),
+            })
+        };
+        let lines = self.values.get(SHARD_ACTIONS).map_or("", String::as_str).lines();
+        lines.filter_map(parse).collect()
+    }
+
+    /// The change that records a further action.
+    #[must_use]
+    pub fn adding(&self, action: ShardAction) -> SettingsChange {
+        let kept = std::iter::once(action)
+            .chain(self.shard_actions())
+            .take(SHARD_ACTIONS_MAX);
+        let lines: Vec<String> = kept
+            .map(|ShardAction { at, shard, text }| format!("{at} {shard} {text}"))
+            .collect();
+        SettingsChange::Values([(SHARD_ACTIONS.to_owned(), Some(lines.join("\n")))].into())
     }
 
     /// The moment of the newest complete backup.
@@ -58,5 +117,29 @@ impl StoredSettings {
             }
             SettingsChange::BackedUp(time) => self.last_backup = self.last_backup.max(Some(time)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn notes_on_shards_are_bounded_and_are_no_settings() {
+        let action = |at| ShardAction {
+            at,
+            shard: 2,
+            text: "split from 1 to 2".into(),
+        };
+        let mut stored = StoredSettings::default();
+        stored.change(SettingsChange::auto_shards(false));
+        for at in 0..30 {
+            stored.change(stored.adding(action(at)));
+        }
+        assert_eq!(
+            stored.shard_actions(),
+            (20..30).rev().map(action).collect::<Vec<_>>()
+        );
+        assert_eq!((stored.auto_shards(), stored.values().len()), (Some(false), 0));
     }
 }

@@ -6,6 +6,7 @@ mod placement;
 pub mod planner;
 pub mod recovery;
 pub mod relief;
+pub mod sharding;
 pub mod slots;
 pub use quorate_base::slot::{SLOTS, hash_tag, slot_of};
 mod table;

@@ -143,7 +143,7 @@ impl Plan {
         plan.balance_replicas();
         // The sizes of shards change while slots are spread over them.
         if map.slots.spreading.is_none() {
-            plan.balance_data(&seen.sizes);
+            plan.balance_data(&seen.sizes, map.slots.wanted);
         }
         plan.balance_leaders();
         let nodes = plan.sketch.nodes.iter();

@@ -37,7 +37,8 @@ pub enum IdentityError {
     )]
     Node { found: NodeId, wanted: NodeId },
     #[error(
-        "it was written with '{found}', the config says '{wanted}': keys would be looked up in the wrong shards"
+        "it was written with '{found}', the config says '{wanted}': keys would be looked up in the wrong shards. Undo the change of \
+         the config; `quorate shards set` and `quorate replicas set` change a running cluster"
     )]
     Layout { found: String, wanted: String },
 }

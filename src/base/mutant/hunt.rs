@@ -7,6 +7,8 @@ pub enum Hunt {
     Costs,
     /// `tests/cluster/halting/agreement.rs`.
     Skips,
+    /// `tests/sharding.rs`.
+    Sharding,
     /// `tests/txn_sim`: the deterministic layers, with logs that never fail.
     Logs,
     /// `tests/txn_sim`, in the runs with schedulers.

@@ -124,7 +124,7 @@ fn make(
         version: past.shards.values().map(ShardCopy::version).max().unwrap_or(0),
         files,
         users: (!options.no_users).then(|| lines(&past.users)),
-        settings: Some(past.settings.values().clone()),
+        settings: Some(past.settings.values()),
     };
     let kept = unfinished.finish(&manifest).map_err(failed)?;
     for why in &past.lacking {

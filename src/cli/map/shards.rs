@@ -3,6 +3,8 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate::base::date;
+use quorate::base::limits::SHARDS_MAX;
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
@@ -26,9 +28,9 @@ enum What {
     /// Creates missing shards, or drains surplus ones into the others. With the current number, it only rebalances. Returns without waiting
     /// for the migration.
     Set {
-        /// From 1 to 1024.
-        #[arg(value_parser = clap::value_parser!(u16).range(1..=1024))]
-        shards: u16,
+        /// From 1 to 1024, which then stays fixed. Or auto: the cluster splits and merges shards by itself.
+        #[arg(value_parser = number_or_auto)]
+        shards: String,
     },
     /// Move slots, with their keys, from one shard to another.
     ///
@@ -41,8 +43,17 @@ enum What {
         /// Number of slots, or ranges such as 0-99,200-200. Default: a tenth of the source's slots.
         slots: Option<String>,
     },
-    /// Finish the slot migrations in progress, and start no new ones.
+    /// Finish the slot migrations in progress, and start no new ones. This also ends `set auto`.
     Stop,
+}
+
+/// Checks a number of shards on the command line.
+pub fn number_or_auto(text: &str) -> Result<String, String> {
+    match text.parse::<u16>() {
+        Ok(number @ 1..=SHARDS_MAX) => Ok(number.to_string()),
+        _ if text.eq_ignore_ascii_case("auto") => Ok("auto".into()),
+        _ => Err(format!("must be auto, or a number in 1..={SHARDS_MAX}")),
+    }
 }
 
 pub fn run(options: &ShardsOptions) -> ExitCode {
@@ -50,9 +61,12 @@ pub fn run(options: &ShardsOptions) -> ExitCode {
     match &options.what {
         None => list(&options.list, &["QUORATE", "SHARDS"], show),
         Some(What::Set { shards }) => {
-            let number = shards.to_string();
-            let request = ["QUORATE", "SHARDS", "SET", number.as_str()];
-            let done = format!("rebalancing the keys over {shards} shards; {later}");
+            let request = ["QUORATE", "SHARDS", "SET", shards.as_str()];
+            let done = if shards == "auto" {
+                "the cluster now chooses its number of shards".to_owned()
+            } else {
+                format!("rebalancing the keys over {shards} shards; {later}")
+            };
             change(&options.list, &request, &done)
         }
         Some(What::Move { from, to, slots }) => {
@@ -62,7 +76,7 @@ pub fn run(options: &ShardsOptions) -> ExitCode {
             change(&options.list, &request, &done)
         }
         Some(What::Stop) => {
-            let done = "no new slot migrations will start";
+            let done = "no new slot migrations will start, and the number of shards is fixed";
             change(&options.list, &["QUORATE", "SHARDS", "STOP"], done)
         }
     }
@@ -104,10 +118,32 @@ fn show(rows: &Value) -> (String, u8) {
         (false, true) => UNDER_WAY,
         (false, false) => 0,
     };
+    let notes = mode_and_actions(rows);
     if moving {
-        return (format!("{shards}\n{moves}"), code);
+        return (format!("{shards}\n{moves}{notes}"), code);
     }
-    (shards.to_string(), code)
+    (format!("{shards}{notes}"), code)
+}
+
+fn mode_and_actions(rows: &Value) -> String {
+    let mode = match rows[0]["mode"].as_str() {
+        Some("auto") => "The cluster chooses its number of shards.",
+        Some(_) => "The number of shards is fixed. `quorate shards set auto` lets the cluster choose it.",
+        // The node runs an older release.
+        None => return String::new(),
+    };
+    let actions = rows
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|row| row["actions"].as_array());
+    let line = |action: &Value| {
+        let at = date::text(action["at_ms"].as_u64().unwrap_or(0));
+        format!("{at:.19}Z  {}\n", cell(&action["text"]))
+    };
+    let mut lines: Vec<String> = actions.flatten().map(line).collect();
+    lines.sort();
+    format!("\n{mode}\n{}", lines.concat())
 }
 
 #[cfg(test)]
@@ -115,6 +151,15 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn the_actions_of_all_shards_are_listed_in_their_order() {
+        let row = |at: u64, text: &str| json!({"mode": "auto", "actions": [{"at_ms": at, "text": text}]});
+        assert_eq!(
+            mode_and_actions(&json!([row(2000, "merge"), row(1000, "split")])),
+            "\nThe cluster chooses its number of shards.\n1970-01-01T00:00:01Z  split\n1970-01-01T00:00:02Z  merge\n"
+        );
+    }
 
     #[test]
     fn the_tables_show_what_shards_have_and_what_moves() {

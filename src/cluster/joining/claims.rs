@@ -22,7 +22,7 @@ const MARK: u8 = 2;
 pub(crate) struct Claim {
     mark: u8,
     cluster_id: u128,
-    layout: String,
+    pub(super) layout: String,
     /// The peer addresses of the claimed node and of the sender, by the sender's map.
     address: String,
     pub sender: String,

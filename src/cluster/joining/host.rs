@@ -89,7 +89,10 @@ pub(crate) fn answers(
 ) -> Admit {
     Arc::new(move |request: Bytes| {
         if let Some(claim) = Claim::decode(&request) {
-            if claim.concerns(cluster_id, &config.layout(), &router.map().get()) {
+            let layout = config
+                .adapted_to(&claim.layout)
+                .map_or_else(|| config.layout(), |earlier| earlier.layout());
+            if claim.concerns(cluster_id, &layout, &router.map().get()) {
                 // One is enough.
                 drop(claims.try_send(claim));
             }

@@ -9,9 +9,12 @@ use super::view::{change_map, last_map, read_map, seen};
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::ShardLoad;
+use crate::upkeep::sharding::is_auto;
+use quorate_base::limits::SHARDS_MAX;
 use quorate_base::{Error, GroupId, Millis, Result};
-use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, MapChange};
+use quorate_machine::settings::{SettingsChange, ShardAction};
+use quorate_machine::{NOT_FINAL, Rules, SlotSet};
 use quorate_ring::Ring;
 use quorate_ring::planner::Seen;
 use quorate_ring::slots::flows;
@@ -28,6 +31,10 @@ pub struct ShardRow {
     pub load: Option<Box<ShardLoad>>,
     /// Slots that it gives to other shards, or has to.
     pub gives: Vec<SlotsRow>,
+    /// Whether the cluster chooses its number of shards.
+    pub is_auto: bool,
+    /// What the cluster has last done because of this shard, the newest first.
+    pub actions: Vec<ShardAction>,
 }
 
 /// Slots that move from one shard to another, or have to.
@@ -73,11 +80,19 @@ pub async fn shards(node: &Node) -> Result<Vec<ShardRow>> {
     };
     let moves = slots_rows(&map, &seen, progress);
     let ring = Ring::from_map(node.first_ring(), &map.slots);
+    let stored = node.settings().stored();
+    let actions = stored.shard_actions();
     let rows = ids.iter().zip(loads).map(|(&shard, load)| ShardRow {
         shard,
         slots: ring.slots_of(shard),
         load,
         gives: moves.iter().filter(|row| row.from == shard).cloned().collect(),
+        is_auto: is_auto(&stored, node.config()),
+        actions: actions
+            .iter()
+            .filter(|action| action.shard == shard)
+            .cloned()
+            .collect(),
     });
     Ok(rows.collect())
 }
@@ -107,12 +122,40 @@ async fn load_of(node: &Node, shard: u16, limit: Instant) -> Option<Box<ShardLoa
 }
 
 /// Has the slots spread over so many shards, and creates those that are missing. The number that is set already evens the shards out.
+/// The cluster no longer chooses the number.
 ///
 /// # Errors
 /// As for [`change_map`].
 pub async fn set_shards(node: &Node, shards: u16) -> Result<()> {
     map_with_owners(node).await?;
+    // The map refuses other numbers.
+    if (1..=SHARDS_MAX).contains(&shards) {
+        end_auto_shards(node).await?;
+    }
     change_map(node, MapChange::Shards(shards)).await
+}
+
+/// Lets the cluster choose its number of shards.
+///
+/// # Errors
+/// As for [`change_map`].
+pub async fn set_auto_shards(node: &Node) -> Result<()> {
+    if Rules::from(read_map(node).await?.version) < Rules::RELEASE_0_3 {
+        return Err(Error::Invalid(NOT_FINAL.into()));
+    }
+    node.cluster_settings()
+        .store(SettingsChange::auto_shards(true))
+        .await
+}
+
+async fn end_auto_shards(node: &Node) -> Result<()> {
+    let stored = node.cluster_settings().newest_settings().await?;
+    if is_auto(&stored, node.config()) {
+        node.cluster_settings()
+            .store(SettingsChange::auto_shards(false))
+            .await?;
+    }
+    Ok(())
 }
 
 /// Has one shard give slots to another. Returns how many.
@@ -134,11 +177,12 @@ pub async fn give_slots(node: &Node, from: u16, to: u16, which: Giving) -> Resul
     Ok(count)
 }
 
-/// Lets the slots that are on their way arrive, and moves no others.
+/// Lets the slots that are on their way arrive, and moves no others. The cluster no longer chooses its number of shards.
 ///
 /// # Errors
 /// As for [`change_map`].
 pub async fn stop_slots(node: &Node) -> Result<()> {
+    end_auto_shards(node).await?;
     change_map(node, MapChange::SlotsSettled).await
 }
 

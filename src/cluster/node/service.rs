@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Weak;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::FutureExt;
@@ -19,12 +20,13 @@ use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
 use crate::rpc::router::Router;
 use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
-use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, Policy, TxnId};
 use quorate_host::{Urgency, background};
 use quorate_machine::map::ClusterMap;
 use quorate_machine::{ClusterState, Machine, Member, Rules, Seen, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
 use quorate_ring::relief::Load;
+use quorate_ring::sharding::Capacity;
 use quorate_txn::{Forwarded, Txn};
 
 /// How long a shard waits for changes that a merger has asked for. Less than the router's time for one try.
@@ -106,6 +108,7 @@ impl NodeState {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }
             PeerRequest::SharedSettings => PeerReply::SharedSettings(self.shared_settings.clone()),
+            PeerRequest::Capacity => PeerReply::Capacity(self.capacity(router), Rules::newest()),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))
@@ -242,6 +245,20 @@ impl NodeState {
             certificate_expires_s: self.certificate_expires_s(),
             slow: self.health.delays.slowness(&router.linked()),
         }
+    }
+
+    fn capacity(&self, router: &Router) -> Option<Capacity> {
+        if router.is_refilling() || self.is_new.load(Ordering::Relaxed) {
+            return None;
+        }
+        let (used, limit) = (self.memory.used().get(), self.settings.maxmemory());
+        let refuses = limit > 0 && self.settings.maxmemory_policy() == Policy::NoEviction;
+        Some(Capacity {
+            threads: self.threads as u64,
+            percent: self.leader_watch.loads().of(router.me(), Instant::now())?.percent,
+            memory: self.memory.limit(),
+            is_nearly_full: refuses && used > limit - limit / 8 || self.memory.refuses(&[]),
+        })
     }
 
     /// How far a group is with the change of its replicas, if its leader is here.

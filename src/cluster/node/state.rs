@@ -51,6 +51,7 @@ pub(crate) type Traffic = Box<dyn Fn(usize) -> Vec<TrafficPoint> + Send + Sync>;
 #[derive(Clone)]
 pub(crate) struct NodeState {
     pub started: Instant,
+    pub threads: usize,
     /// Whether the cluster's second and third node get a replica of each group.
     pub grows_replicas: bool,
     /// What other nodes may inherit from this one.
@@ -129,6 +130,7 @@ impl NodeState {
         );
         NodeState {
             started: Instant::now(),
+            threads: config.threads_of(me),
             grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
             shared_settings: config.own_changes().is_none().then(|| Arc::new(config.shared())),
             is_new: Arc::default(),

@@ -32,10 +32,11 @@ use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
 use quorate_machine::{
     Body, ChannelMessage, ClusterState, Command, Decision, Digest, Holdings, Listing, Member, NOT_FINAL,
-    Rank, RankedMessages, Read, Request, Response, Seen, SlotState, Vote,
+    Rank, RankedMessages, Read, Request, Response, Rules, Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
 use quorate_ring::relief::Load;
+use quorate_ring::sharding::Capacity;
 use quorate_txn::{Answer, Forwarded, Outcome, Txn};
 
 /// A request to a node, mostly to the leader of a group. Each may be sent again without harm.
@@ -184,6 +185,8 @@ pub enum PeerRequest {
     Readmit(Box<Applicant>),
     /// Any node: the settings in its config.
     SharedSettings,
+    /// Any node: its threads and memory.
+    Capacity,
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -244,6 +247,7 @@ impl PeerRequest {
             | PeerRequest::PulseWithVitals(_)
             | PeerRequest::Readmit(_)
             | PeerRequest::SharedSettings
+            | PeerRequest::Capacity
             | PeerRequest::HostMaster(..) => 19,
             PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
             | PeerRequest::Captured { .. }
@@ -397,6 +401,8 @@ pub enum PeerReply {
     HostMaster(Option<NodeId>),
     /// `None`: it inherits them itself.
     SharedSettings(Option<Arc<SharedSettings>>),
+    /// `None`: it is starting or catching up. With the newest rules that it knows.
+    Capacity(Option<Capacity>, Rules),
 }
 
 impl PeerReply {
@@ -507,7 +513,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 30] = [
+        let cases: [(PeerRequest, &[u8]); 31] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -536,6 +542,7 @@ mod tests {
             (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
             (PeerRequest::SharedSettings, &[1, 3, 52]),
+            (PeerRequest::Capacity, &[1, 3, 53]),
             (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
             (
                 PeerRequest::HostMaster("h".into(), Some(2)),

@@ -1,5 +1,5 @@
 //! Counts writes by the gateway that they came from, so that leadership can follow them (`cluster/upkeep/leaders.rs`). Also samples their
-//! slots, so that a hot shard can hand over the right ones (`cluster/upkeep/relieving.rs`).
+//! slots, so that a hot shard can hand over the right ones (`cluster/upkeep/sharding.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

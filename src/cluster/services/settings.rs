@@ -122,11 +122,11 @@ impl ClusterSettings {
         if changes.is_empty() {
             return Ok(());
         }
-        // Messages about unstored settings have no place for patterns.
+        // Messages about unstored settings have no place for patterns, and nodes that store none know no later settings.
         if self.stores_settings()
             || changes
                 .iter()
-                .any(|(setting, _)| *setting == Setting::RedeliverPops)
+                .any(|(setting, _)| *setting >= Setting::RedeliverPops)
         {
             return self.store_values(&changes).await;
         }
@@ -191,7 +191,7 @@ impl ClusterSettings {
             .await
     }
 
-    async fn store(&self, change: SettingsChange) -> Result<()> {
+    pub(crate) async fn store(&self, change: SettingsChange) -> Result<()> {
         if !self.stores_settings() {
             let why = "settings can be stored in the cluster only after the upgrade is finalized: run `quorate upgrade --finalize`";
             return Err(Error::Invalid(why.into()));

@@ -62,6 +62,7 @@ pub(super) async fn repair(
     let (intact, disk) = opened.await.map_err(failed)?;
     let map = match &intact {
         Some((store, identity)) => {
+            links.fix_layout(&identity.layout);
             links.introduce(identity.cluster_id, ClusterData::Elsewhere);
             let announcing = Announcing::new(Arc::clone(&env.network), config, store, identity).await?;
             newest_map(&announcing, first_map(store, config, me).await?).await?

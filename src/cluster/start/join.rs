@@ -73,7 +73,7 @@ pub(crate) async fn identify(
     callers: &Callers,
 ) -> Result<Identity, StartError> {
     let layout = config.layout();
-    let expected = layout.clone();
+    let expected = links.layout();
     let known = with_store(store, move |store| Ok(Identity::load(store, me, &expected))).await;
     if let Some(identity) = known.map_err(|e| StartError::Storage(e.to_string()))?? {
         return Ok(identity);
@@ -94,9 +94,12 @@ pub(crate) async fn identify(
                 return Err(StartError::Disagreement);
             }
             if let Some(refilling) = has_data(&peers, config.nodes.len()) {
-                break Identity::new(cluster_id, me, layout, refilling);
+                break Identity::new(cluster_id, me, links.layout(), refilling);
             }
-        } else if first && !listens && (late || !callers.has_any()) && can_begin(config, me, &peers, late) {
+        } else if first && !listens && (late || !callers.has_any()) && can_begin(config, me, &peers, late)
+// Otherwise a peer has a cluster, and is about to be linked.
+&& links.layout() == layout
+        {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
             break Identity::new(cluster_id, me, layout, false);
         }

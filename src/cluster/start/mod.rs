@@ -86,20 +86,40 @@ pub struct NodeOptions {
     pub joining: Arc<OnceLock<Links>>,
 }
 
-fn new_links(config: &Config, node: NodeId, network: Arc<dyn Network>) -> Links {
+fn new_links(config: &Arc<Config>, node: NodeId, network: Arc<dyn Network>) -> Links {
     let peers = config
         .nodes
         .iter()
         .map(|node| (node.id, node.peer_address()))
         .collect();
-    Links::new(LinkOptions {
+    let links = Links::new(LinkOptions {
         node,
         network,
         peers,
         layout: config.layout(),
         reads: config.reads(),
         threads: config.threads_of(node),
-    })
+    });
+    let config = Arc::clone(config);
+    links.leave_layout_open(move |layout| config.adapted_to(layout).is_some());
+    links
+}
+
+/// The config with the number of shards that the node's cluster was created with.
+fn as_created(config: Arc<Config>, identity: &Identity) -> Arc<Config> {
+    config.adapted_to(&identity.layout).map_or(config, Arc::new)
+}
+
+/// Tells an operator who has changed the config to `"auto"` what else it takes.
+fn explain_fixed_shards(given: &Config, node: &Node) {
+    if given.has_auto_shards()
+        && !node.config().has_auto_shards()
+        && node.settings().stored().auto_shards().is_none()
+    {
+        tracing::info!(
+            "this cluster was created with a fixed number of shards, and keeps it. To let it choose, run `quorate shards set auto`"
+        );
+    }
 }
 
 /// Time for another node to send the newest cluster map.
@@ -231,9 +251,10 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         phase,
     } = open_or_repair(&env, &config, id, &links, &mut listener, options.reading).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
-    let mut last = first_map(&store, &config, id).await?;
+    let last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
+        links.fix_layout(&identity.layout);
         refills::recall(&store, &links, identity).await?;
         keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
@@ -243,7 +264,14 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref(), &callers).await?;
+    let (given, config) = (Arc::clone(&config), as_created(config, &identity));
+    let mut last = if last.epoch == 0 && config != given {
+        first_map(&store, &config, id).await?
+    } else {
+        last
+    };
     if known.is_none() {
+        links.fix_layout(&identity.layout);
         refills::recall(&store, &links, &identity).await?;
     }
     if identity.refilling {
@@ -265,6 +293,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let node = Node::new(config, identity, groups, links, router, node_state, fatal);
     let (replicas, late) = start_groups(&node, &store, &journal, &snapshots, env.uptime).await?;
     drop(verified);
+    explain_fixed_shards(&given, &node);
     watch_disk_and_health(&node, journal);
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer).await;

@@ -87,8 +87,8 @@ pub(crate) struct Opened {
 
 impl Opened {
     pub(crate) async fn from(env: &Env, config: &Config, id: NodeId) -> Result<Opened, StartError> {
-        let (env, layout, tell) = (env.clone(), config.layout(), tell_here());
-        let read = blocking(move || Ok(Opened::read_directory(&env, &layout, id, tell))).await;
+        let (env, config, tell) = (env.clone(), config.clone(), tell_here());
+        let read = blocking(move || Ok(Opened::read_directory(&env, &config, id, tell))).await;
         let (opened, place) = read.map_err(|e| StartError::Storage(e.to_string()))??;
         let verify = |claim: Claim| blocking(move || claim.verify());
         // All have to end, so that no file is in use if they are set aside.
@@ -101,7 +101,7 @@ impl Opened {
     /// Does all but verify the snapshots. Also returns the directory's path.
     fn read_directory(
         env: &Env,
-        layout: &str,
+        config: &Config,
         id: NodeId,
         tell: Tell,
     ) -> Result<(Opened, String), StartError> {
@@ -110,7 +110,13 @@ impl Opened {
         let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
         let store = open_or_begin_anew(&disk).map_err(|e| failure(&e, e.to_string()))?;
         // A wrong identity is refused before the node contacts a peer.
-        let known = Identity::load(&store, id, layout).map_err(|source| match source {
+        let known = match Identity::load(&store, id, &config.layout()) {
+            Err(IdentityError::Layout { found, .. }) if config.adapted_to(&found).is_some() => {
+                Identity::load(&store, id, &found)
+            }
+            loaded => loaded,
+        };
+        let known = known.map_err(|source| match source {
             IdentityError::Io(e) => storage(e),
             source => StartError::Identity {
                 dir: place.clone().into(),

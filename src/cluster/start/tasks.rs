@@ -25,7 +25,7 @@ use crate::upkeep::digests::Digests;
 use crate::upkeep::housekeeping::Housekeeping;
 use crate::upkeep::moving::Moving;
 use crate::upkeep::planning::Planning;
-use crate::upkeep::relieving::Relieving;
+use crate::upkeep::sharding::Sharding;
 use crate::upkeep::slots::SlotMoving;
 use quorate_host::{BusyTime, Network};
 use quorate_raft::ClusterData;
@@ -133,15 +133,13 @@ fn start_moving(node: &Node) {
         stopping: Arc::clone(&inner.stopping),
     };
     quorate_host::spawn(planning.run());
-    if inner.config.timeouts.relieve_after_ms > 0 {
-        let relieving = Relieving {
-            router: inner.router.clone(),
-            after: Duration::from_millis(inner.config.timeouts.relieve_after_ms),
-            first_owners: node.first_ring().owners().to_vec(),
-            stopping: Arc::clone(&inner.stopping),
-        };
-        quorate_host::spawn(relieving.run());
-    }
+    let sharding = Sharding {
+        router: inner.router.clone(),
+        config: Arc::clone(&inner.config),
+        settings: inner.node_state.settings.clone(),
+        stopping: Arc::clone(&inner.stopping),
+    };
+    quorate_host::spawn(sharding.run());
 }
 
 pub(super) fn start_tasks(

@@ -14,7 +14,7 @@ pub(crate) mod loads;
 pub(crate) mod moving;
 pub(crate) mod outage;
 pub(crate) mod planning;
-pub(crate) mod relieving;
 pub(crate) mod rules;
 pub(crate) mod scrubbing;
+pub(crate) mod sharding;
 pub(crate) mod slots;

@@ -16,6 +16,8 @@ pub(super) enum Form {
     /// One of these words.
     Choice(&'static [&'static str]),
     Bytes,
+    /// At least so many bytes.
+    BytesFrom(u64),
     Policy,
     Events,
     Switch,
@@ -42,7 +44,7 @@ impl Form {
                 word.copied().unwrap_or_default().into()
             }
             Form::Patterns => String::new(),
-            Form::Bytes => kept.to_string(),
+            Form::Bytes | Form::BytesFrom(_) => kept.to_string(),
             Form::Policy => Policy::from_code(kept).to_string(),
             Form::Events => Events::from_code(kept).to_string(),
             Form::Switch => if kept == 0 { "no" } else { "yes" }.into(),
@@ -81,6 +83,9 @@ impl Form {
             )),
             Form::Patterns => Ok(text.split_ascii_whitespace().count() as u64),
             Form::Bytes => parse_bytes(text).ok_or_else(|| "argument must be a memory value".into()),
+            Form::BytesFrom(least) => Some(Form::Bytes.read(text)?)
+                .filter(|bytes| *bytes >= least)
+                .ok_or_else(|| format!("argument must be at least {least} bytes")),
             Form::Policy => text.parse::<Policy>().map(|policy| policy as u64),
             Form::Events => text.parse::<Events>().map(Events::code),
             Form::Switch => match text.to_ascii_lowercase().as_str() {

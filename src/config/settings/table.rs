@@ -96,4 +96,8 @@ settings! {
     Reads ["reads"] Form::Choice(&["index", "lease", "local"]), 0;
     /// Quorate's own: the keys whose popped elements return unless their reply was sent.
     RedeliverPops ["redeliver-pops"] Form::Patterns, 0;
+    /// Quorate's own: a larger shard splits, if the cluster chooses their number.
+    ShardMaxSize ["shard-max-size"] Form::BytesFrom(64 << 10), 2 << 30;
+    /// Quorate's own: the quiet time before shards merge, in seconds. It outlasts a weekly cycle.
+    ShardMergeAfter ["shard-merge-after"] SMALL, 8 * 86_400;
 }

@@ -320,7 +320,7 @@ pub(crate) async fn stored(node: &Node, args: &[Bytes]) -> Reply {
     match args {
         [] => match node.cluster_settings().newest_settings().await {
             Ok(stored) => {
-                let values = stored.values().clone().into_iter();
+                let values = stored.values().into_iter();
                 Reply::Map(
                     values
                         .map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)))

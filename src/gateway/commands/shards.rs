@@ -11,7 +11,7 @@ use quorate_cluster::{Giving, Node, ShardRow, SlotsRow, map};
 use quorate_machine::SlotSet;
 
 /// `QUORATE SHARDS`: a map for each shard. `OF key` names the one that has a key. `SET n` changes how many there are, `MOVE from to [slots]`
-/// moves slots of one shard to another, and `STOP` ends that.
+/// moves slots of one shard to another, and `STOP` ends that. `SET AUTO` lets the cluster choose their number.
 pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
     match args {
         [] => list(map::shards(node).await, fields),
@@ -20,9 +20,12 @@ pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
             let shard = node.ring().shard_of_slot(slot_of_name(key));
             word(&GroupId::Shard(shard).to_string())
         }
+        [sub, mode] if sub.eq_ignore_ascii_case(b"set") && mode.eq_ignore_ascii_case(b"auto") => {
+            done(map::set_auto_shards(node).await)
+        }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse::<u16>() {
             Ok(shards) => done(map::set_shards(node, shards).await),
-            Err(_) => Reply::err("ERR the number of shards must be 1 to 1024"),
+            Err(_) => Reply::err("ERR the number of shards must be 1 to 1024, or AUTO"),
         },
         [sub] if sub.eq_ignore_ascii_case(b"stop") => done(map::stop_slots(node).await),
         [sub, from, to, rest @ ..] if sub.eq_ignore_ascii_case(b"move") && rest.len() < 2 => {
@@ -44,7 +47,7 @@ pub(crate) async fn shards(node: &Node, args: &[Bytes]) -> Reply {
             }
         }
         _ => Reply::err(
-            "ERR try QUORATE SHARDS, QUORATE SHARDS OF key, QUORATE SHARDS SET n, QUORATE SHARDS MOVE from to [slots], or QUORATE \
+            "ERR try QUORATE SHARDS, QUORATE SHARDS OF key, QUORATE SHARDS SET n|AUTO, QUORATE SHARDS MOVE from to [slots], or QUORATE \
              SHARDS STOP",
         ),
     }
@@ -75,6 +78,12 @@ fn giving(slots: &str) -> Option<Giving> {
 fn fields(row: &ShardRow) -> Fields {
     let load = row.load.as_deref();
     let gives = row.gives.iter().map(|gives| Reply::Map(slots_fields(gives)));
+    let actions = row.actions.iter().map(|action| {
+        Reply::Map(vec![
+            field("at_ms", int(action.at)),
+            field("text", word(&action.text)),
+        ])
+    });
     vec![
         field("shard", int(row.shard.into())),
         field("leader", load.map_or(Reply::Nil, |load| int(load.node))),
@@ -83,6 +92,8 @@ fn fields(row: &ShardRow) -> Fields {
         field("bytes", load.map_or(Reply::Nil, |load| int(load.bytes))),
         field("writes", load.map_or(Reply::Nil, |load| int(load.writes))),
         field("gives", Reply::Array(gives.collect())),
+        field("mode", word(if row.is_auto { "auto" } else { "fixed" })),
+        field("actions", Reply::Array(actions.collect())),
     ]
 }
 
@@ -133,10 +144,13 @@ mod tests {
             slots: 4096,
             load: None,
             gives: vec![gives],
+            is_auto: true,
+            actions: Vec::new(),
         };
         let gives = json!([{"to": 4, "slots": 512, "age_ms": null, "progress": "", "waits_for": "its turn"}]);
         let silent = json!({
-            "shard": 1, "leader": null, "slots": 4096, "keys": null, "bytes": null, "writes": null, "gives": gives
+            "shard": 1, "leader": null, "slots": 4096, "keys": null, "bytes": null, "writes": null, "gives": gives,
+            "mode": "auto", "actions": []
         });
         assert_eq!(as_json(&Reply::Map(fields(&row))), silent);
         row.load = Some(Box::new(ShardLoad {

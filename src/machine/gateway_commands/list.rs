@@ -321,7 +321,8 @@ gateway_commands! {
             nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
             id calls that off; CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \
             may fail, REPLICAS SET n changes that; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n \
-            changes how many there are, SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists \
+            changes how many there are, SHARDS SET AUTO leaves that to the cluster, \
+            SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists \
             what CONFIG SET has stored, SETTINGS RESET name … lets the config files count again; UPGRADE shows the nodes' releases, \
             UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees \
             copies, BACKUP DONE time records a complete backup, BACKUP RAISE version gives later writes higher versions; HALTED lists the \

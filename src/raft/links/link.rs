@@ -92,6 +92,8 @@ pub struct Links {
     pub(crate) inner: Arc<Inner>,
 }
 
+type LayoutFits = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
 pub(crate) struct Inner {
     pub(crate) options: LinkOptions,
     pub(super) peers: Mutex<Peers>,
@@ -99,6 +101,8 @@ pub(crate) struct Inner {
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
     pub(super) detours: Detours,
     greeting: Mutex<Greeting>,
+    /// Set while this node may take the layout of a peer. Locked before `greeting`.
+    open_layout: Mutex<Option<LayoutFits>>,
     pub(super) refills: watch::Sender<Refills>,
     pub(super) outdated: Notify,
     pub(super) conns: RwLock<BTreeMap<NodeId, Link>>,
@@ -162,6 +166,7 @@ impl Links {
                 troubles: Mutex::default(),
                 detours: Detours::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
+                open_layout: Mutex::default(),
                 refills: watch::Sender::default(),
                 outdated: Notify::new(),
                 conns: RwLock::default(),
@@ -173,6 +178,32 @@ impl Links {
                 linked: watch::Sender::new(()),
                 lost: watch::Sender::default(),
             }),
+        }
+    }
+
+    /// Lets this node take the layout of the first peer that belongs to a cluster, if it `fits`.
+    pub fn leave_layout_open(&self, fits: impl Fn(&str) -> bool + Send + Sync + 'static) {
+        *self.inner.open_layout.lock() = Some(Box::new(fits));
+    }
+
+    /// Sets the layout for good. To be called before [`Links::introduce`], which renews the links.
+    pub fn fix_layout(&self, layout: &str) {
+        *self.inner.open_layout.lock() = None;
+        layout.clone_into(&mut self.inner.greeting.lock().hello.layout);
+    }
+
+    #[must_use]
+    pub fn layout(&self) -> String {
+        self.greeting().hello.layout
+    }
+
+    /// If this changes the layout, the present handshake still fails, and the next one succeeds.
+    fn learn_layout(&self, theirs: &Hello) {
+        if theirs.cluster_id.is_some() && self.knows(theirs.node) {
+            let mut open = self.inner.open_layout.lock();
+            if open.take_if(|fits| fits(&theirs.layout)).is_some() {
+                self.inner.greeting.lock().hello.layout.clone_from(&theirs.layout);
+            }
         }
     }
 
@@ -283,6 +314,7 @@ impl Links {
                 self.note_refusal(peer, e);
             }
         })?;
+        self.learn_layout(&theirs.hello);
         let further = match pool {
             Pool::Unsupported => 0,
             Pool::First { wanted: by_peer } => pool::further(wanted, by_peer),

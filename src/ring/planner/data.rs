@@ -50,9 +50,11 @@ impl Sizes {
     }
 
     /// How much data a group counts as. `None`: not known yet.
-    fn of(&self, group: GroupId) -> Option<u64> {
+    /// `in_use` is [`Slots::wanted`](quorate_machine::map::Slots::wanted): shards that a merge has emptied will get no data.
+    fn of(&self, group: GroupId, in_use: u16) -> Option<u64> {
         match group {
             GroupId::Coordinator(_) => Some(0),
+            GroupId::Shard(shard) if in_use > 0 && shard >= in_use => Some(0),
             GroupId::Shard(_) => self.0.get(&group).map(|size| size + SHARD_MIB),
         }
     }
@@ -60,13 +62,13 @@ impl Sizes {
 
 impl Plan {
     /// Begins the best exchange between two nodes, if there is nothing else to do and the sizes of all shards are known.
-    pub(crate) fn balance_data(&mut self, sizes: &Sizes) {
+    pub(crate) fn balance_data(&mut self, sizes: &Sizes, in_use: u16) {
         if self.moving || self.steps > 0 || !self.stuck.is_empty() {
             return;
         }
         let groups = self.sketch.groups.iter();
         let Some(sizes) = groups
-            .map(|group| sizes.of(group.id))
+            .map(|group| sizes.of(group.id, in_use))
             .collect::<Option<Vec<u64>>>()
         else {
             return;

@@ -492,6 +492,17 @@ proptest! {
     }
 }
 
+#[test]
+fn emptied_shards_do_not_stand_in_for_those_in_use() {
+    let mut world = World::new(2, 1, 0);
+    world.map.groups = (0..8_u16)
+        .map(|n| (GroupId::Shard(n), vec![u64::from(1 + n / 4)]))
+        .collect();
+    world.map.slots.wanted = 4;
+    world.seen.sizes.learn((0..8).map(|n| (GroupId::Shard(n), 0)));
+    assert_eq!(world.settle(), 4);
+}
+
 /// Without data, because a new cluster will get some.
 #[test]
 fn coordinators_do_not_stand_in_for_shards() {
