@@ -6,6 +6,7 @@ mod machine;
 #[cfg(any(feature = "mutants", debug_assertions))]
 mod mutations;
 mod scale;
+mod sharding;
 mod txn_sim;
 
 /// The product's allocator. The simulation makes many small allocations, and is a quarter faster with it.

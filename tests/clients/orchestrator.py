@@ -83,7 +83,9 @@ class Orchestrator:
         self.random, self.begun = random.Random(options.seed), time.monotonic()
         first = options.bootstrap_nodes
         # Short names, as chart 0.2.0 had them.
-        self.values: Object = {"nodes": first, "bootstrapNodes": first, "clusterDomain": "none", "settings": {"maxmemory": MAXMEMORY}}
+        # Four shards were the default of earlier releases. The cluster has to keep them when the update removes the setting.
+        settings = {"maxmemory": MAXMEMORY, "shards": 4}
+        self.values: Object = {"nodes": first, "bootstrapNodes": first, "clusterDomain": "none", "settings": settings}
         self.workload = self.helm.render(**self.values)["StatefulSet"]
         self.start(*range(1, first + 1))
         self.ledger = Ledger(pods)

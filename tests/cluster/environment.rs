@@ -117,6 +117,14 @@ impl Node {
         call(&mut self.client(), &format!("GET {key}")).text()
     }
 
+    /// The number of shards, and whether the cluster chooses it.
+    fn shards(&self) -> (usize, bool) {
+        self.client();
+        let ran = quorate(&["shards", "--json", "--addr", &format!("127.0.0.1:{}", self.base)]);
+        let rows: Vec<serde_json::Value> = serde_json::from_str(&ran.out).expect("a list");
+        (rows.len(), rows[0]["mode"] == "auto")
+    }
+
     fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             // Both fail if the process has already ended.
@@ -195,6 +203,11 @@ fn nodes_form_a_cluster_from_a_list_and_tell_each_other_their_real_addresses() {
     let mut client = nodes[0].client();
     ok(&mut client, "SET k v");
     assert_eq!(call(&mut nodes[2].client(), "GET k").text().as_deref(), Some("v"));
+    assert_eq!(nodes[0].shards(), (1, true));
+    assert!(!call(&mut client, "QUORATE SHARDS SET 0").is_ok());
+    assert_eq!(nodes[0].shards(), (1, true));
+    ok(&mut client, "QUORATE SHARDS SET 1");
+    assert_eq!(nodes[0].shards(), (1, false));
     eventually("the cluster knows the admin port", READY, || {
         let listed = nodes[0]
             .quorate(&[
@@ -208,6 +221,36 @@ fn nodes_form_a_cluster_from_a_list_and_tell_each_other_their_real_addresses() {
         String::from_utf8_lossy(&listed.ok()?.stdout)
             .contains(&admin)
             .then_some(())
+    });
+}
+
+#[test]
+fn a_cluster_with_a_number_of_shards_keeps_it_when_its_nodes_start_with_auto() {
+    let mut nodes = [(); 3].map(|()| Node::new());
+    let list = nodes.each_ref().map(Node::peer).join(",");
+    for (id, node) in ["1", "2", "3"].into_iter().zip(&mut nodes) {
+        node.set("BOOTSTRAP", &list);
+        node.set("NODE", id);
+        node.set("SHARDS", "4");
+        node.start();
+    }
+    for node in &mut nodes {
+        ok(&mut node.client(), "MSET a 1 b 1 c 1 d 1 e 1");
+        node.set("SHARDS", "auto");
+    }
+    nodes.iter_mut().for_each(Node::kill);
+    // It has nobody to ask when it starts.
+    nodes[0].empty();
+    nodes[0].start();
+    eventually("the first node runs", READY, || nodes[0].is("live").then_some(()));
+    nodes[1..].iter_mut().for_each(Node::start);
+    for node in &nodes {
+        assert_eq!(call(&mut node.client(), "EXISTS a b c d e"), Reply::Int(5));
+        assert_eq!(node.shards(), (4, false));
+    }
+    ok(&mut nodes[0].client(), "QUORATE SHARDS SET AUTO");
+    eventually("the others know the mode", READY, || {
+        nodes[2].shards().1.then_some(())
     });
 }
 
@@ -342,8 +385,12 @@ fn grown<const N: usize>() -> [Node; N] {
     let mut nodes = [(); N].map(|()| Node::new());
     nodes.iter_mut().for_each(Node::set_secret);
     nodes[0].set("MAXMEMORY", "64mb");
+    // The default of earlier releases.
+    nodes[0].set("SHARDS", "4");
     nodes[0].start();
     ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1");
+    // Its later starts have today's default.
+    nodes[0].set("SHARDS", "");
     let seed = nodes[0].peer();
     for node in &mut nodes[1..] {
         node.set("JOIN", &seed);

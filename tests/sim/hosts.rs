@@ -44,6 +44,8 @@ pub struct Host {
     pub fragment_bytes: usize,
     pub paused_peers: PausedPeers,
     detours: bool,
+    /// The share of the time in which its threads seem to work.
+    busy_percent: u32,
     /// Its disk fails, so the node may end by itself.
     pub may_end: Arc<AtomicBool>,
     pub up: bool,
@@ -114,7 +116,9 @@ impl Host {
             offset_ms: Arc::default(),
             drift_ppm: Arc::default(),
             uptime: DriftingClock::default(),
-            fragment_bytes: if seed.is_multiple_of(2) && !matches!(profile.scenario, Scenario::Leasing(_)) {
+            fragment_bytes: if seed.is_multiple_of(2)
+                && !matches!(profile.scenario, Scenario::Leasing(_) | Scenario::Sharding)
+            {
                 200
             } else {
                 8000
@@ -122,6 +126,11 @@ impl Host {
             flush_ms: Arc::new(AtomicU64::new(profile.flush_ms)),
             paused_peers: PausedPeers::default(),
             detours: profile.detours,
+            busy_percent: if profile.scenario == Scenario::Sharding {
+                50
+            } else {
+                0
+            },
             may_end: Arc::default(),
             up: true,
             runtime: Rc::default(),
@@ -145,6 +154,7 @@ impl Host {
         let uptime = self.uptime.clone();
         let uptime: Uptime = Arc::new(move || uptime.now());
         let (disk, flush_ms) = (self.disk.clone(), Arc::clone(&self.flush_ms));
+        let busy_percent = self.busy_percent;
         Env {
             clock,
             uptime,
@@ -158,7 +168,7 @@ impl Host {
                 Ok(disk)
             }),
             look_at_memory: Arc::new(|| None),
-            busy_time: Arc::new(|| Duration::ZERO),
+            busy_time: Arc::new(move || turmoil::sim_elapsed().unwrap_or_default() * busy_percent / 100),
             start_flusher: Arc::new(move |flusher| {
                 quorate::host::spawn(flush(flusher, Arc::clone(&flush_ms)));
                 Ok(None)

@@ -59,6 +59,7 @@ mod redelivery;
 mod resuming;
 mod rounds;
 mod shape;
+mod sharding;
 mod sick;
 mod skewed;
 mod spreading;
@@ -135,6 +136,11 @@ const OF_SHARDS: Runs = Runs {
     test: "clusters_stay_consistent_while_slots_move",
     seeds: 4,
     draw: Profile::draw_shards,
+};
+const OF_SHARDING: Runs = Runs {
+    test: "shards_split_and_merge_by_themselves_while_clients_see_no_error",
+    seeds: 1,
+    draw: Profile::draw_sharding,
 };
 /// Runs in which releases change as well as members.
 const OF_RELEASES: Runs = Runs {
@@ -623,6 +629,14 @@ fn writes_without_an_answer_count_once() {
 #[ignore = "extended suite"]
 fn no_feature_multiplies_the_rounds_of_a_request() {
     run_all(&OF_ROUNDS);
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn shards_split_and_merge_by_themselves_while_clients_see_no_error() {
+    if let Some((all, seeds)) = run_all(&OF_SHARDING) {
+        check_rare(&OF_SHARDING, (&all, seeds), &["splits and merges"]);
+    }
 }
 
 #[test]

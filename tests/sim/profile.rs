@@ -127,6 +127,8 @@ pub enum Scenario {
     FirstPassword { pauses: bool },
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
+    /// The cluster chooses its number of shards (`sharding.rs`).
+    Sharding,
 }
 
 pub fn draw_reads(rng: &mut SmallRng) -> Reads {
@@ -420,13 +422,20 @@ pub fn config(profile: &Profile) -> Config {
     if let Some(ms) = profile.replace_after_ms {
         config.timeouts.replace_after_ms = ms;
     }
-    if matches!(profile.scenario, Scenario::Sick(_) | Scenario::Orchestrated) {
+    if matches!(
+        profile.scenario,
+        Scenario::Sick(_) | Scenario::Orchestrated | Scenario::Sharding
+    ) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
     }
     if matches!(profile.scenario, Scenario::Rounds(_)) {
         // Only the requests shall cause log entries.
         config.timeouts.digest_ms = 10_000;
+    }
+    if profile.scenario == Scenario::Sharding {
+        config.timeouts.relieve_after_ms = 1500;
+        config.nodes.iter_mut().for_each(|node| node.threads = 6);
     }
     if profile.scenario == Scenario::Late {
         // Well below the time after which a silent link counts as broken.

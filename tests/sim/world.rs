@@ -227,6 +227,7 @@ impl World<'_> {
             Scenario::UsersCutOff => self.have_the_users_cut_off(),
             Scenario::FirstPassword { pauses } => self.have_a_first_password(pauses),
             Scenario::Spreading => self.have_shards_change(),
+            Scenario::Sharding => self.have_shards_follow_the_load(),
         }
         self.heal();
         if self.profile.scenario == Scenario::Spreading {
