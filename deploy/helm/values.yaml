@@ -19,6 +19,7 @@ secret: ""
 # Keys of the config file, named as in docs/containers.md. For example:
 #   maxmemory: 1gb
 #   maxmemory_policy: allkeys-s3fifo
+# A new cluster chooses its number of shards unless `shards` is set here. An existing one keeps its number: docs/shards.md.
 settings: {}
 
 # Without a CPU limit, a node starts a thread for each core of its host. `threads` in `settings` overrides that.
