@@ -89,6 +89,8 @@ pub(crate) async fn identify(
         let (late, listens) = (Instant::now() >= limit, Instant::now() < listens_until);
         let peers = hellos.borrow_and_update().clone();
         let ids: Vec<u128> = peers.values().filter_map(|peer| peer.cluster_id).collect();
+        // The peer whose layout this node has taken is linked only at the next try.
+        let has_met_cluster = links.layout() != layout;
         if let Some(&cluster_id) = ids.first() {
             if ids.iter().any(|&id| id != cluster_id) {
                 return Err(StartError::Disagreement);
@@ -96,9 +98,11 @@ pub(crate) async fn identify(
             if let Some(refilling) = has_data(&peers, config.nodes.len()) {
                 break Identity::new(cluster_id, me, links.layout(), refilling);
             }
-        } else if first && !listens && (late || !callers.has_any()) && can_begin(config, me, &peers, late)
-// Otherwise a peer has a cluster, and is about to be linked.
-&& links.layout() == layout
+        } else if first
+            && !listens
+            && (late || !callers.has_any())
+            && can_begin(config, me, &peers, late)
+            && !has_met_cluster
         {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
             break Identity::new(cluster_id, me, layout, false);
