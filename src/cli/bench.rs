@@ -14,6 +14,7 @@ use futures::future::try_join_all;
 use hdrhistogram::Histogram;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::host::Stream;
+use quorate::ring::{Ring, VIRTUAL_NODES_DEFAULT};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::types::BytesFrame;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -46,6 +47,10 @@ pub struct BenchOptions {
     /// Number of different keys. Each request chooses one at random.
     #[arg(short, long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     keys: u64,
+    /// Choose each key on another shard than the one before, so that `exec2` and `watch2` always cross shards. Holds for a cluster that was
+    /// created with this many shards and the default ring, and has moved no slots.
+    #[arg(long, value_name = "SHARDS", value_parser = clap::value_parser!(u16).range(2..=1024))]
+    across_shards: Option<u16>,
     /// Size of each value in bytes, or with a unit, such as 4Ki.
     #[arg(short = 'd', long, default_value_t = 100, value_parser = parse_value_size)]
     value_size: u32,
@@ -218,6 +223,7 @@ async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(O
     if work == Work::Watch2 && options.pipeline > 1 {
         return Err("it waits for its reads before it writes, so leave out --pipeline".into());
     }
+    let ring = ring_to_cross(options)?;
     let value: Rc<[u8]> = vec![b'x'; options.value_size as usize].into();
     let start = Instant::now() + WARM_UP;
     let end = Rc::new(Cell::new(start + Duration::from_secs(options.seconds)));
@@ -233,6 +239,7 @@ async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(O
             value: Rc::clone(&value),
             random: (i as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
             watched: [0; 2],
+            across: ring.clone().map(|ring| (ring, 0)),
         };
         clients.push(tokio::task::spawn_local(client.run(
             stream,
@@ -274,6 +281,19 @@ async fn measure(options: &BenchOptions, nodes: &Nodes, work: Work) -> Result<(O
     Ok((total, end.get().saturating_duration_since(start)))
 }
 
+/// The ring of `--across-shards`. At least two of its shards have keys.
+fn ring_to_cross(options: &BenchOptions) -> Result<Option<Rc<Ring>>, String> {
+    let Some(shards) = options.across_shards else {
+        return Ok(None);
+    };
+    let ring = Ring::new(0, shards, VIRTUAL_NODES_DEFAULT);
+    let shard_of = |key: u64| ring.shard_of(name(key).as_bytes());
+    if (1..options.keys).all(|key| shard_of(key) == shard_of(0)) {
+        return Err("all keys are on one shard, so raise --keys or leave out --across-shards".into());
+    }
+    Ok(Some(Rc::new(ring)))
+}
+
 fn progress(options: &BenchOptions, work: Work) -> ProgressBar {
     if options.json {
         return ProgressBar::hidden();
@@ -299,6 +319,8 @@ struct Client {
     random: u64,
     /// The numbers of the keys that `watch2` has read.
     watched: [u64; 2],
+    /// For `--across-shards`: the ring, and the shard of the last key.
+    across: Option<(Rc<Ring>, u16)>,
 }
 
 impl Client {
@@ -350,7 +372,17 @@ impl Client {
 
     /// A random key number.
     fn key(&mut self) -> u64 {
-        self.draw() % self.keys
+        loop {
+            let key = self.draw() % self.keys;
+            let Some((ring, last)) = &mut self.across else {
+                return key;
+            };
+            let shard = ring.shard_of(name(key).as_bytes());
+            if shard != *last {
+                *last = shard;
+                return key;
+            }
+        }
     }
 
     /// Appends the reads of `watch2` to `out`, and returns their number.
@@ -446,5 +478,29 @@ fn request(out: &mut BytesMut, args: &[&[u8]]) {
         out.put_slice(format!("${}\r\n", arg.len()).as_bytes());
         out.put_slice(arg);
         out.put_slice(b"\r\n");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn across_shards_no_key_is_on_the_shard_of_the_one_before() {
+        let ring = Rc::new(Ring::new(0, 4, VIRTUAL_NODES_DEFAULT));
+        let mut client = Client {
+            work: Work::Exec2,
+            pipeline: 1,
+            waitaof: false,
+            keys: 1000,
+            value: vec![b'x'].into(),
+            random: 1,
+            watched: [0; 2],
+            across: Some((Rc::clone(&ring), 0)),
+        };
+        for _ in 0..100 {
+            let [first, second] = [client.key(), client.key()].map(name);
+            assert_ne!(ring.shard_of(first.as_bytes()), ring.shard_of(second.as_bytes()));
+        }
     }
 }

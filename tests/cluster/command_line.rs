@@ -98,6 +98,8 @@ fn the_benchmarks_that_read_and_write_do_both() {
     }
     let ran = quorate(&[&bench[..], &["-t", "watch2", "-P", "2"]].concat());
     assert!(ran.code == Some(1) && ran.err.contains("--pipeline"), "{ran:?}");
+    let ran = quorate(&[&bench[..], &["-t", "exec2", "--across-shards", "4"]].concat());
+    assert!(ran.code == Some(1) && ran.err.contains("--keys"), "{ran:?}");
 }
 
 /// Waits until all nodes are up and nothing is planned, and returns the list of nodes. A new cluster gets its map a moment after it has
