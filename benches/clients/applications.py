@@ -27,6 +27,7 @@ from collections.abc import Iterator
 from benches.clients import python_jobs
 from benches.harness.beside import redis_server
 from benches.harness.cluster import Cluster, free_ports
+from benches.harness.peers import in_order
 from support.npm import install
 from support.ports import free_base_port
 
@@ -36,7 +37,7 @@ TESTS = ["commands", "limiters", "locks", "shards", "mixed", "fairness", "shared
 DURABLE = ["--appendonly", "yes", "--appendfsync", "always"]
 START_SECONDS = 60
 
-CLIENTS = 64
+CLIENTS, JOBS = 64, 1000
 INCR = "return redis.call('INCR', KEYS[1])"
 COMMANDS = {
     "SET": ["SET", "key:__rand_int__", "v" * 100],
@@ -105,9 +106,7 @@ class Bench:
         for turn in range(self.args.turns):
             rates: dict[str, Rates] = {name: {} for name in targets}
             for test in self.args.tests:
-                # The order changes, because a server may do better or worse after another one.
-                order = list(targets.items())
-                for name, addresses in order if turn % 2 == 0 else reversed(order):
+                for name, addresses in in_order(list(targets.items()), turn):
                     rates[name] |= self.measured(test, addresses if self.args.spread else addresses[:1])
             turns.append(rates)
             print(f"turn {turn + 1} of {self.args.turns} is over", file=sys.stderr)
@@ -137,7 +136,7 @@ def main() -> None:
     parser.add_argument("targets", nargs="+", type=target, metavar="NAME=BINARY or NAME=HOST:PORT[,HOST:PORT…]")
     parser.add_argument("--spread", action="store_true", help="spread the clients over all nodes")
     parser.add_argument("--turns", type=int, default=3)
-    parser.add_argument("--jobs", type=int, default=1000, help="jobs of each library and turn")
+    parser.add_argument("--jobs", type=int, default=JOBS, help="jobs of each library and turn")
     parser.add_argument("--seconds", type=int, default=3, help="duration of each test without jobs")
     parser.add_argument("--tests", nargs="+", choices=TESTS, default=TESTS)
     args = parser.parse_args()

@@ -8,7 +8,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterable
-from typing import TypedDict
+from typing import Literal, TypedDict
 
 SHARDS_COMMON, CLIENTS_COMMON, KEYS_COMMON = 4, 64, 100_000
 # As `quorate init` and `quorate dev` choose. A config without `reads` would mean "index".
@@ -20,6 +20,8 @@ SETTLED_SECONDS = 8
 REST_SECONDS = 180
 QUIET_SECONDS = 2
 LOAD_PIPELINE = 500
+
+Shards = int | Literal["auto"]
 
 
 class Group(TypedDict):
@@ -49,7 +51,7 @@ def free_ports(count: int) -> list[int]:
     return ports
 
 
-def config(shards: int, ports: list[int], threads: int, reads: str) -> str:
+def config(shards: Shards, ports: list[int], threads: int, reads: str) -> str:
     count = len(ports) // 3
     own = f"threads = {threads}\n" if threads else ""  # older builds don't know this key
     nodes = [
@@ -57,7 +59,7 @@ def config(shards: int, ports: list[int], threads: int, reads: str) -> str:
         f'admin = "127.0.0.1:{ports[3 * n + 2]}"\n{own}'
         for n in range(count)
     ]
-    return f'[cluster]\nname = "growth"\nshards = {shards}\nreads = "{reads}"\nreplication = {3 if count >= 3 else 1}\n\n' + "\n".join(nodes)
+    return f'[cluster]\nname = "growth"\nshards = {json.dumps(shards)}\nreads = "{reads}"\nreplication = {3 if count >= 3 else 1}\n\n' + "\n".join(nodes)
 
 
 def load(port: int, keys: int, size: int) -> None:
@@ -82,7 +84,7 @@ class Cluster:
     def __init__(
         self,
         binary: str,
-        shards: int,
+        shards: Shards,
         threads: int = 0,
         more: str = "",
         ports: list[int] | None = None,
@@ -100,7 +102,7 @@ class Cluster:
             for node in self.numbers:
                 self.nodes.append(self.launched(node))
             for port in self.ports[::3]:
-                self.wait(port, shards)
+                self.wait(port, len(self.numbers) if shards == "auto" else shards)
         except BaseException:
             self.close()
             raise
@@ -210,9 +212,13 @@ def bench(
     return bench_at(binary, [cluster.port], tests, clients, keys, seconds, "-P", str(pipeline))
 
 
+def bench_command(binary: str, ports: list[int], tests: list[str], clients: int, keys: int, seconds: int, *options: str) -> list[str]:
+    command = [binary, "bench", "--addr", ",".join(f"127.0.0.1:{port}" for port in ports), "--json", "-t", ",".join(tests)]
+    return [*command, "-c", str(clients), "-k", str(keys), "-s", str(seconds), *options]
+
+
 def bench_at(binary: str, ports: list[int], tests: list[str], clients: int, keys: int, seconds: int, *options: str) -> list[Result]:
     """Run `quorate bench` with its clients spread over the ports. Fails if a request does."""
-    command = [binary, "bench", "--addr", ",".join(f"127.0.0.1:{port}" for port in ports), "--json", "-t", ",".join(tests)]
-    command += ["-c", str(clients), "-k", str(keys), "-s", str(seconds), *options]
+    command = bench_command(binary, ports, tests, clients, keys, seconds, *options)
     done = subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True)
     return [json.loads(line) for line in done.stdout.splitlines() if line.startswith("{")]

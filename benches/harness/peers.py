@@ -2,14 +2,15 @@
 
 import argparse
 import contextlib
+import ctypes
+import http.client
 import os
-import pathlib
 import signal
 import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from benches.harness.beside import Client, redis_server
 from benches.harness.cluster import CLIENTS_COMMON, READS, Cluster, bench_at, free_ports, load
@@ -17,8 +18,9 @@ from benches.harness.cluster import CLIENTS_COMMON, READS, Cluster, bench_at, fr
 KEYS, VALUE = 100_000, 100
 TIMEOUT_SECONDS = 60
 SYNCING = ("--appendonly", "yes", "--appendfsync", "always")
-TICKS = os.sysconf("SC_CLK_TCK")
+LIBC = ctypes.CDLL(None)
 
+T = TypeVar("T")
 Figures = dict[str, float]
 # Passes the connections to each port on to its target.
 Links = Callable[[dict[int, int]], contextlib.AbstractContextManager[None]]
@@ -117,15 +119,27 @@ def start_quorate(
 
 def processor_us(pid: int) -> float:
     """Return the processor time that a process has used, in user and kernel mode."""
-    stat = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return 1e6 * (int(stat[11]) + int(stat[12])) / TICKS
+    # /proc counts in steps of 10 ms, which is too coarse for a short measurement.
+    clock = ctypes.c_int()
+    if error := LIBC.clock_getcpuclockid(pid, ctypes.byref(clock)):
+        raise OSError(error, f"process {pid}: {os.strerror(error)}")
+    return time.clock_gettime_ns(clock.value) / 1e3
+
+
+def metrics(port: int) -> Figures:
+    """Return the samples of a node's /metrics, by their names with labels."""
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
+        connection.request("GET", "/metrics")
+        lines = connection.getresponse().read().decode().splitlines()
+    samples = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
+    return {name: float(value) for name, _, value in samples}
 
 
 def measured(binary: str, run: Run, seconds: int, keys: int) -> Figures:
     """Return `rate` and `p50_ms`. For Quorate, also the run's counters and these:
 
     - `processor_us`, `node_1_us` and `busiest_node_us`: processor time per request, of all nodes and of one.
-    - `led_by_node_1`: how many shards that node leads at the end.
+    - `shards` and `led_by_node_1`: how many shards there are at the end, and how many that node leads.
     """
     cluster, test = run.target.cluster, run.test
 
@@ -143,8 +157,14 @@ def measured(binary: str, run: Run, seconds: int, keys: int) -> Figures:
     figures = {name: (count - before.get(name, 0)) / requests for name, count in counted().items()}
     if cluster:
         times = [figures[f"node_{node}_us"] for node in cluster.numbers]
-        figures |= {"processor_us": sum(times), "busiest_node_us": max(times), "led_by_node_1": list(cluster.leaders().values()).count(1)}
+        leaders = list(cluster.leaders().values())
+        figures |= {"processor_us": sum(times), "busiest_node_us": max(times), "shards": len(leaders), "led_by_node_1": leaders.count(1)}
     return figures | {"rate": result["per_second"], "p50_ms": result["p50_us"] / 1e3}
+
+
+def in_order(runs: list[T], turn: int) -> list[T]:
+    """Reverse the order in every other turn, because a server may do better or worse after another one."""
+    return runs[::-1] if turn % 2 else runs
 
 
 def in_turns(binary: str, rows: list[list[Run]], turns: int, seconds: int, keys: int = KEYS) -> list[list[list[Figures]]]:
@@ -159,9 +179,7 @@ def in_turns(binary: str, rows: list[list[Run]], turns: int, seconds: int, keys:
     for turn in range(turns):
         print(f"turn {turn + 1} of {turns}", file=sys.stderr)
         for row, found in zip(rows, figures):
-            # The order changes, because a server may do better or worse after another one.
-            order = list(zip(row, found))
-            for run, earlier in order if turn % 2 == 0 else reversed(order):
+            for run, earlier in in_order(list(zip(row, found)), turn):
                 earlier.append(measured(binary, run, seconds, keys))
     return figures
 
@@ -178,6 +196,15 @@ def ratios(turns: list[Figures], others: list[Figures], field: str) -> list[floa
 def with_range(values: list[float]) -> str:
     """Format the median, the least and the greatest."""
     return f"{statistics.median(values):.2f} ({min(values):.2f} to {max(values):.2f})"
+
+
+def print_row(*cells: object) -> None:
+    print(f"| {' | '.join(map(str, cells))} |", flush=True)
+
+
+def print_head(first: str, *columns: str) -> None:
+    print_row(first, *columns)
+    print("|---|" + "--:|" * len(columns))
 
 
 def positive(text: str) -> int:

@@ -21,8 +21,8 @@ import subprocess
 
 from benches import ROOT
 from benches.harness.cluster import bench_at
-from benches.harness.peers import KEYS, positive, servers, start_quorate
-from benches.profiling.scaling import TITLES, print_head, print_row
+from benches.harness.peers import KEYS, positive, print_head, print_row, servers, start_quorate
+from benches.profiling.scaling import TITLES
 
 PERCENT_MIN = 0.5
 # Lines of lock_api's mutex.rs, and what is added behind them.

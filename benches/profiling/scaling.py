@@ -15,28 +15,33 @@ Prints Markdown tables of medians. Needs Linux.
 
 import argparse
 import contextlib
-import http.client
 import pathlib
 import shutil
 import statistics
 from collections.abc import Callable
 
 from benches.harness.cluster import Cluster
-from benches.harness.peers import Figures, Run, Test, add_turn_options, in_turns, median, positive, ratios, servers, start_quorate, with_range
+from benches.harness.peers import (
+    Figures,
+    Run,
+    Test,
+    add_turn_options,
+    in_turns,
+    median,
+    metrics,
+    positive,
+    print_head,
+    print_row,
+    ratios,
+    servers,
+    start_quorate,
+    with_range,
+)
 
 TITLES = {"set": "`SET`", "get": "`GET`", "exec2": "`EXEC` of two keys"}
 THREAD, FLUSHER = "thread ", "quorate-flusher"
 # Columns, and the counters of /metrics that they sum over the nodes.
 METRICS = {"log entries": "quorate_log_entry_requests_count", "syncs": "quorate_journal_sync_duration_seconds_count"}
-
-
-def metrics(port: int) -> Figures:
-    """Return the samples of a node's /metrics, by their names with labels."""
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=30)) as connection:
-        connection.request("GET", "/metrics")
-        lines = connection.getresponse().read().decode().splitlines()
-    samples = (line.rpartition(" ") for line in lines if line and not line.startswith("#"))
-    return {name: float(value) for name, _, value in samples}
 
 
 def cluster_counters(cluster: Cluster) -> Figures:
@@ -65,15 +70,6 @@ SHARES: dict[str, Callable[[Figures], float]] = {
     "flusher": lambda figures: max(threads_us(figures, FLUSHER)),
     "all workers": lambda figures: sum(threads_us(figures, "quorate-node-1")),
 }
-
-
-def print_row(*cells: object) -> None:
-    print(f"| {' | '.join(map(str, cells))} |", flush=True)
-
-
-def print_head(first: str, *columns: str) -> None:
-    print_row(first, *columns)
-    print("|---|" + "--:|" * len(columns))
 
 
 def by_threads(args: argparse.Namespace, stack: contextlib.ExitStack) -> None:

@@ -26,10 +26,11 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Literal, NamedTuple
 
 from benches.harness.beside import Client
-from benches.harness.cluster import Cluster, bench_at, free_ports
+from benches.harness.cluster import Cluster, Shards, bench_at, free_ports
 from benches.harness.peers import KEYS, SYNCING, VALUE, add_reads_option, server, servers, start_replicated, start_single, wait_until
 
 SHARDS = 4
+LINK_US, SYNC_US = 500, 1000
 # Between the writes of a client that waits for a failover. More than 200 a second would draw the leader to its node.
 PACE_SECONDS = 0.01
 # Writes that each of these clients has to get through, before the kill and after it.
@@ -68,7 +69,7 @@ def listens(port: int) -> bool:
 class Cloud:
     """Slow links and disks. Compiles their programs into `folder`."""
 
-    def __init__(self, folder: pathlib.Path, link_us: int, sync_us: int) -> None:
+    def __init__(self, folder: pathlib.Path, link_us: int = LINK_US, sync_us: int = SYNC_US) -> None:
         sources, library = pathlib.Path(__file__).resolve().parent, folder / "slowsync.so"
         subprocess.run(["cc", "-O2", "-o", folder / "relay", sources / "relay.c"], check=True)
         subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, sources / "slowsync.c", "-ldl"], check=True)
@@ -90,7 +91,7 @@ class Cloud:
 class SlowCluster(Cluster):
     """Three nodes with slow disks, which reach each other's peer ports through a relay. `stack` ends them."""
 
-    def __init__(self, stack: contextlib.ExitStack, cloud: Cloud, binary: str, reads: str) -> None:
+    def __init__(self, stack: contextlib.ExitStack, cloud: Cloud, binary: str, reads: str, shards: Shards = SHARDS, threads: int = 0) -> None:
         self.cloud = cloud
         ports = free_ports(12)
         targets = dict(zip(ports[9:], ports[1:9:3]))
@@ -102,7 +103,7 @@ class SlowCluster(Cluster):
             return text
 
         stack.enter_context(cloud.links(targets))
-        super().__init__(binary, SHARDS, ports=ports[:9], edit=edit, reads=reads)
+        super().__init__(binary, shards, threads, ports=ports[:9], edit=edit, reads=reads)
         stack.callback(self.close)
 
     def launched(self, node: int, under: Iterable[str] = ()) -> subprocess.Popen[bytes]:
@@ -202,8 +203,8 @@ def main() -> None:
     parser.add_argument("--seconds", type=int, default=4, help="for each row and server")
     parser.add_argument("--rows", type=lambda text: text.split(","), default=NAMES, help=f"some of {','.join(NAMES)}")
     parser.add_argument("--kills", type=int, default=5)
-    parser.add_argument("--link-us", type=int, default=500, help="added to each direction of a link")
-    parser.add_argument("--sync-us", type=int, default=1000, help="added to each sync")
+    parser.add_argument("--link-us", type=int, default=LINK_US, help="added to each direction of a link")
+    parser.add_argument("--sync-us", type=int, default=SYNC_US, help="added to each sync")
     args = parser.parse_args()
     if unknown := [name for name in args.rows if name not in NAMES]:
         parser.error(f"no row {unknown[0]!r}; there are {','.join(NAMES)}")
