@@ -57,6 +57,7 @@ mod coordinator;
 mod ending;
 mod execution;
 pub mod feed;
+mod layout;
 mod listing;
 mod moved;
 mod now;

@@ -32,6 +32,13 @@ impl Optimistic {
         Some(keys)
     }
 
+    /// The key that the replies to these commands are recorded with. It doesn't depend on what a run finds, so a retry has the same.
+    #[must_use]
+    pub fn record_key(commands: &[Command]) -> Bytes {
+        let named = Self::keys(commands).unwrap_or_default();
+        named.into_iter().min().unwrap_or_default()
+    }
+
     /// For a single command that needs only a small part of its keys' data (such as `LMOVE`): what to read
     /// instead of the whole values.
     #[must_use]

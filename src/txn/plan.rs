@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 use quorate_base::limits::WORK_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, Result, mutant};
@@ -49,7 +50,9 @@ impl Work {
 }
 
 /// How to build one command's reply. `(u16, usize)` is a shard and an index into its replies.
-#[derive(Debug, Clone, PartialEq)]
+///
+/// Records contain it (`layout.rs`), so new variants go at the end.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Gather {
     One(u16, usize),
     /// The sum of all counts.
@@ -95,6 +98,8 @@ impl Gather {
 pub struct Plan {
     pub work: BTreeMap<u16, Work>,
     pub gather: Vec<Gather>,
+    /// See [`Plan::add_layout`].
+    pub has_layout: bool,
 }
 
 impl Plan {

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use quorate::base::GroupId;
+use quorate::base::slot::slot_of;
 
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
@@ -222,4 +223,53 @@ fn a_repeated_request_is_not_executed_even_if_it_would_touch_other_shards() {
     let left =
         [&lists[0], &lists[1]].map(|list| client.call(&["LLEN", list]).expect("the cluster is up").number());
     assert_eq!(left, [Some(2), Some(1)]);
+}
+
+/// A retry is split by shard in another way than the first copy, or only one of them is computed. Restarted nodes know no earlier maps.
+#[test]
+fn a_repeated_request_gets_its_first_reply_after_its_slots_have_moved() {
+    let mut nodes = Nodes::start(|text| text);
+    let tags = nodes.key_per_shard("stays");
+    let moving = nodes.key_per_shard("moves").swap_remove(0);
+    // The slot of `@m` moves from the shard of `@a` to that of `@b`.
+    let command = |line: &str| -> Vec<String> {
+        let line = line
+            .replace("@a", &format!("{{{}}}", tags[0]))
+            .replace("@b", &format!("{{{}}}", tags[1]))
+            .replace("@m", &format!("{{{moving}}}"));
+        line.split(' ').map(String::from).collect()
+    };
+    let requests: [Request; 8] = [
+        "MSET @a1 a @b1 b @m1 m @m2 m",
+        "RPUSH @m3 x y z",
+        "LMPOP 2 @a3 @m3 LEFT",
+        "LMPOP 2 @b3 @m3 LEFT",
+        "RENAME @m2 @b2",
+        "MGET @a1 @m1 @b1; INCR @a4",
+        "INCRBY @a5 1; INCRBY @m5 2; INCRBY @b5 3",
+        "DEL @m1 @b1",
+    ]
+    .map(|lines| lines.split("; ").map(command).collect());
+    let mut client = nodes.client(1);
+    let first: Vec<Reply> = (1..)
+        .zip(&requests)
+        .map(|(seq, request)| match send(&mut client, seq, request) {
+            Fate::Done(reply) => reply,
+            other => panic!("request {seq} got {other:?}"),
+        })
+        .collect();
+
+    let slot = slot_of(moving.as_bytes());
+    let ran = nodes.command(&["shards", "move", "0", "1", &format!("{slot}-{slot}")]);
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    eventually("the slot has moved", AGAIN, || {
+        (nodes.command(&["shards"]).code == Some(0)).then_some(())
+    });
+    first_replies_come_again(&nodes, &NODES, &requests, &first);
+
+    nodes.kill_all();
+    nodes.start_all();
+    first_replies_come_again(&nodes, &NODES, &requests, &first);
+    let left = nodes.client(1).call(&["LLEN", &format!("{{{moving}}}3")]);
+    assert_eq!(left.expect("the cluster is up"), Reply::Int(1));
 }

@@ -51,6 +51,9 @@ impl Situation for LiveSituation {
         if let Some(shards) = &request.shards {
             plan.keep_to(shards);
         }
+        if request.id.is_some() && !request.only_reads() && self.rules() >= Rules::RELEASE_0_3 {
+            plan.add_layout(&request.commands, |key| self.planner.ring().shard_of(key));
+        }
         Some(plan)
     }
 

@@ -100,7 +100,7 @@ impl Commit {
             let Some(number) = job.number.filter(|number| is_recorded(number, ran)) else {
                 continue;
             };
-            let (key, replies) = (job.record_key(), ran.replies.clone());
+            let (key, replies) = (Optimistic::record_key(&job.request.commands), ran.replies.clone());
             let record = plan(&[Command::RecordedReplies { key, replies }], &[])?;
             commit.own = job.has_own_txn.then_some(number);
             commit.add(record.work, (!job.has_own_txn).then_some(number));

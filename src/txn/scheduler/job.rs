@@ -205,13 +205,6 @@ impl Job {
         *self.route.insert(route)
     }
 
-    /// The key that the replies of a computed job are recorded with. It doesn't depend on what a run finds, so a retry has the same.
-    #[must_use]
-    pub fn record_key(&self) -> Bytes {
-        let named = Optimistic::keys(&self.request.commands).unwrap_or_default();
-        named.into_iter().min().unwrap_or_default()
-    }
-
     /// `finds_keys`: its scripts are expected to use keys that they don't name. Such jobs of one lane don't run in different batches at once.
     #[must_use]
     pub fn needs(&self, finds_keys: bool, shard_of: impl Fn(&[u8]) -> u16) -> Needs {

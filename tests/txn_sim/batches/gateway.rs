@@ -154,7 +154,11 @@ pub fn recorded(job: &Job, mut replies: Replies) -> Outcome {
     let plan = plan(&job.request.commands, &job.request.conditions);
     Outcome::Replies(match plan.filter(|_| !job.is_computed()) {
         Some(plan) => plan.merge(&replies),
-        None => Optimistic::replies(replies.remove(&shard_of(&job.record_key())).unwrap_or_default()),
+        None => Optimistic::replies(
+            replies
+                .remove(&shard_of(&Optimistic::record_key(&job.request.commands)))
+                .unwrap_or_default(),
+        ),
     })
 }
 

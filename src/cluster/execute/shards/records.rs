@@ -115,12 +115,20 @@ impl Records {
     }
 
     /// Extracts the replies of a computed job from the record of its commit. A retry of `EXEC` may have other keys than the copy that
-    /// was committed.
+    /// was committed, and that copy had a plan if its keys were on one shard then.
     pub(crate) fn recorded(&self, replies: &BTreeMap<u16, Vec<Reply>>, job: &Job) -> Outcome {
+        Outcome::Replies(match Plan::merge_by_layout(replies) {
+            Some(merged) => one_per_command(merged, &job.request),
+            None => Optimistic::replies(self.computed_record(replies, &job.request).into_iter().collect()),
+        })
+    }
+
+    /// The reply in which a computed job has recorded all of its own.
+    fn computed_record(&self, replies: &BTreeMap<u16, Vec<Reply>>, request: &Execution) -> Option<Reply> {
         let first = |shard| replies.get(&shard)?.first().cloned();
         let elsewhere = || replies.keys().find_map(|&shard| first(shard).filter(is_record));
-        let recalled = self.record_with(&job.record_key(), first).or_else(elsewhere);
-        Outcome::Replies(Optimistic::replies(recalled.into_iter().collect()))
+        self.record_with(&Optimistic::record_key(&request.commands), first)
+            .or_else(elsewhere)
     }
 
     /// The record that was stored with this key: the reply `of` the shard that had it, which may have given it away since.
@@ -143,6 +151,18 @@ impl Records {
         plan: &Plan,
         replies: &BTreeMap<u16, Vec<Reply>>,
     ) -> Vec<Reply> {
+        if let Some(merged) = Plan::merge_by_layout(replies) {
+            return one_per_command(merged, request);
+        }
+        // Every plan of such commands has a layout, so that copy was computed.
+        if plan.has_layout
+            && !Plan::survives_moves(&request.commands)
+            && let Some(Reply::Array(computed)) = self.computed_record(replies, request)
+            && computed.len() == request.commands.len()
+        {
+            return computed;
+        }
+        // The record is that of a single shard, has a `SCAN`, or was made under older rules.
         if plan.fits(replies) {
             return plan.merge(replies);
         }
@@ -163,12 +183,7 @@ impl Records {
         // A retry of `EXEC` may have other commands. The replies of a single shard need no plan, wherever its keys are now.
         let mut replied = replies.values().filter(|replies| !replies.is_empty());
         if let (None, Some(only), None) = (&found, replied.next(), replied.next()) {
-            let mut all = only.clone();
-            all.resize(
-                request.commands.len(),
-                Reply::err("ERR the request that was executed under this number had fewer commands"),
-            );
-            return all;
+            return one_per_command(only.clone(), request);
         }
         found.as_ref().unwrap_or(plan).merge(replies)
     }
@@ -208,6 +223,14 @@ impl Records {
             },
         )
     }
+}
+
+/// A retry of `EXEC` may have more or fewer commands than the copy that was committed.
+fn one_per_command(mut replies: Vec<Reply>, request: &Execution) -> Vec<Reply> {
+    replies.resize_with(request.commands.len(), || {
+        Reply::err("ERR the request that was executed under this number had fewer commands")
+    });
+    replies
 }
 
 fn is_unknown(status: &Seen) -> bool {
