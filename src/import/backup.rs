@@ -137,9 +137,9 @@ pub async fn from_backup(
 }
 
 /// Deals with the import that was under way when the backup was taken. A standby's backup is promoted, or its keys would never expire.
-async fn take_on(found: &Mark, own: &mut Mark, job: &Job<'_>) -> Result<(), Failed> {
+pub(super) async fn take_on(found: &Mark, own: &mut Mark, job: &Job<'_>) -> Result<(), Failed> {
     if found.held != SHIFT || !found.has_loaded() {
-        job.show.say("warning: the backup was taken during an import or restore, so it may lack keys or their true expiry");
+        job.show.say("warning: this copy was made during an import or restore, so it may lack keys or their true expiry");
     }
     (own.releasing, own.lineage, own.lacks) = (found.held == SHIFT, found.lineage, job.lacks());
     Ok(own.write(&job.target).await?)

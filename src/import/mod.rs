@@ -70,8 +70,17 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
                 "the interrupted import was to follow the old server's changes: name the server, and add --follow",
             ));
         }
-        store::dump(file, &census, job, &mut mark, |place| Some(place)).await?;
-        compare::with_files(&[(file, census.bytes)], census.keys.values().sum(), job).await?;
+        if !mark.releasing {
+            store::dump(file, &census, job, &mut mark, |place| Some(place)).await?;
+            if let Some(found) =
+                compare::with_files(&[(file, census.bytes)], census.keys.values().sum(), job).await?
+            {
+                backup::take_on(&found, &mut mark, job).await?;
+            }
+        }
+        if mark.releasing {
+            follow::Release::new(follow::SHIFT).unshift(job).await?;
+        }
         begin::end(job).await?;
         compare::sizes(job, census.keys.into_iter().collect(), "in the file").await?;
         Ok(())

@@ -103,6 +103,8 @@ pub fn run(options: &BackupOptions) -> ExitCode {
     };
     let shelf = if to != Path::new("-") {
         Shelf::open(to)
+    } else if options.keep.is_some() {
+        Err("--keep cannot delete archives that went to standard output; name a directory or a bucket".into())
     } else if io::stdout().is_terminal() {
         Err("refusing to write binary data to a terminal; redirect standard output".into())
     } else {

@@ -168,14 +168,14 @@ impl Target {
         Import { process, output }
     }
 
-    /// Runs `quorate backup` or `restore`, which must end with this code.
-    pub fn with_backups(&self, tool: &str, folder: &TempDir, code: i32) {
-        let (folder, address) = (
-            folder.path().to_string_lossy(),
+    /// Runs `quorate backup`, `export` or `restore`, which must end with this code.
+    pub fn with_backups(&self, tool: &str, path: impl AsRef<std::path::Path>, code: i32) {
+        let (path, address) = (
+            path.as_ref().to_string_lossy(),
             self.cluster.addrs()[0].to_string(),
         );
         let ran = Command::new(env!("CARGO_BIN_EXE_quorate"))
-            .args([tool, &folder, "--addr", &address])
+            .args([tool, &path, "--addr", &address])
             .output();
         let ran = ran.expect("quorate can be run");
         assert_eq!(ran.status.code(), Some(code), "{ran:?}");

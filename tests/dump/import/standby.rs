@@ -262,6 +262,18 @@ fn the_backup_of_a_standby_is_restored_with_true_expiries() {
 }
 
 #[test]
+fn the_export_of_a_standby_is_imported_with_true_expiries() {
+    let (cluster, mut source, standby) = start(1, 1);
+    call(&mut source, "SET k v PXAT 9000000000000");
+    drop(standby.follow(&url(&cluster, 0), &[]));
+    let (folder, mut copy) = (tempfile::tempdir().expect("a folder"), Target::start(1, 1));
+    let file = folder.path().join("standby.rdb");
+    standby.with_backups("export", &file, 0);
+    copy.import(&file.to_string_lossy(), &[]).ends(0, "all are equal");
+    assert_eq!(copy.ask("PEXPIRETIME k"), "(integer) 9000000000000");
+}
+
+#[test]
 fn a_backup_is_restored_after_its_delayed_entries_have_become_due() {
     let mut restored = restored_from_standby("XDELAY k AFTER 2000 n 1", |source| {
         until("the entry is due", || ask(source, "XLEN k") == "(integer) 1");
