@@ -1,8 +1,7 @@
-//! Encodes replies. Most scalars are written by `redis-protocol`, aggregates by this file, so that maps keep
-//! their order.
+//! Encodes replies. `redis-protocol` writes only the rarer scalars: it would not keep the order of maps, and it takes a logarithm for each
+//! length.
 
 use std::borrow::Cow;
-use std::fmt::Write;
 
 use bytes::{BufMut, BytesMut};
 use redis_protocol::error::RedisProtocolError;
@@ -27,6 +26,11 @@ pub enum Protocol {
 /// Those of `redis-protocol`; none for replies that this program creates.
 pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) -> Result<(), RedisProtocolError> {
     match (reply, protocol) {
+        (Reply::Bulk(bytes), _) => {
+            header(out, '$', bytes.len());
+            marked(out, b"", bytes)
+        }
+        (Reply::Int(number), _) => marked(out, b":", itoa::Buffer::new().format(*number).as_bytes()),
         (Reply::Array(items), _) => {
             header(out, '*', items.len());
             items.iter().try_for_each(|item| encode(item, protocol, out))
@@ -85,8 +89,9 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) -> Result<(
 
 /// Writes what an array (`*`) of so many items begins with, or a bulk string (`$`) of so many bytes.
 pub fn header(out: &mut BytesMut, kind: char, len: usize) {
-    // Writing to a `BytesMut` cannot fail.
-    let _ = write!(out, "{kind}{len}\r\n");
+    out.put_slice(kind.encode_utf8(&mut [0; 4]).as_bytes());
+    out.put_slice(itoa::Buffer::new().format(len).as_bytes());
+    out.put_slice(b"\r\n");
 }
 
 fn pairs(
@@ -134,8 +139,7 @@ fn error(out: &mut BytesMut, data: &str, protocol: Protocol) -> Result<(), Redis
 fn scalar2(reply: &Reply) -> Frame2<'_> {
     match reply {
         Reply::Simple(text) => Frame2::SimpleString(text.as_bytes()),
-        Reply::Int(n) => Frame2::Integer(*n),
-        Reply::Bulk(bytes) | Reply::Verbatim(bytes) => Frame2::BulkString(bytes),
+        Reply::Verbatim(bytes) => Frame2::BulkString(bytes),
         _ => Frame2::Null,
     }
 }
@@ -147,11 +151,6 @@ fn scalar3(reply: &Reply) -> Frame3<'_> {
             data: text.as_bytes(),
             attributes,
         },
-        Reply::Int(data) => Frame3::Number {
-            data: *data,
-            attributes,
-        },
-        Reply::Bulk(data) => Frame3::BlobString { data, attributes },
         Reply::Verbatim(data) => Frame3::VerbatimString {
             data,
             format: VerbatimStringFormat::Text,
