@@ -78,7 +78,10 @@ fn field(text: &str, name: &str) -> Option<u64> {
 fn room_in(group: &Cgroup) -> Option<(u64, u64)> {
     let (limit, used, prefix) = match group.version {
         Version::One => {
-            let limit = group.number("memory.limit_in_bytes")?;
+            // Without a limit, the file has a number just below 2^63.
+            let limit = group
+                .number("memory.limit_in_bytes")
+                .filter(|limit| *limit < 1 << 62)?;
             (limit, group.number("memory.usage_in_bytes")?, "total_")
         }
         Version::Two => {
