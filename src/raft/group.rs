@@ -478,8 +478,11 @@ fn follow_leader(
                 (metrics.current_leader, metrics.vote.leader_id.term)
             };
             let before = std::mem::replace(&mut *leader.lock(), now);
-            figures.elections.add(u64::from(now.0.is_some() && now != before));
-            elect.send_replace(now.0);
+            // A follower's metrics change with each append.
+            if now != before {
+                figures.elections.add(u64::from(now.0.is_some()));
+                elect.send_replace(now.0);
+            }
             if metrics.changed().await.is_err() {
                 *leader.lock() = (None, now.1);
                 return;

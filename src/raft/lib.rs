@@ -50,6 +50,7 @@ mod state;
 mod timed;
 mod upkeep;
 mod waiter;
+mod watch;
 
 pub use admission::{Admission, Used, Verdict};
 pub use clocks::{ClockVerdict, Clocks};

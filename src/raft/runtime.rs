@@ -8,7 +8,7 @@ use openraft::OptionalSend;
 use openraft::type_config::AsyncRuntime;
 use openraft_rt_tokio::TokioRuntime;
 
-/// Passes every call on to [`TokioRuntime`], except for tasks, random numbers and blocking work.
+/// Passes every call on to [`TokioRuntime`], except for tasks, watch channels, random numbers and blocking work.
 #[derive(Debug)]
 pub struct Runtime(TokioRuntime);
 
@@ -21,7 +21,7 @@ impl AsyncRuntime for Runtime {
     type Timeout<R, T: Future<Output = R> + OptionalSend> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = rand::rngs::SmallRng;
     type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Watch = crate::watch::Watch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
