@@ -1,6 +1,7 @@
 //! Answers reads from memory, without a log entry. A read that meets a lock has to wait, and one that meets an expiry that isn't logged
 //! yet needs that to be logged first.
 
+mod committed;
 mod copy;
 mod pipeline;
 mod waiting;

@@ -79,6 +79,9 @@ pub(super) struct Intent {
     /// Whether feeds take long to describe the writes. Only chooses the thread of the commit.
     #[serde(skip)]
     pub(super) is_long_for_feeds: bool,
+    /// Whether this replica has heard of the commit (`read/committed.rs`).
+    #[serde(skip)]
+    pub(super) is_committed: bool,
 }
 
 /// What the reply table knows about a request.

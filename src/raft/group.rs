@@ -283,6 +283,11 @@ impl Group {
                 GroupError::NotLeader(None)
             }));
         }
+        if request.is_commit() {
+            self.inner
+                .shared
+                .with(|state| state.machine.expect_commit(&request));
+        }
         let proposal = Proposal::new(request, answer, &self.inner.gathering);
         if let Err(full) = self.inner.proposals.try_send(proposal) {
             full.into_inner().answer.send(Err(GroupError::Busy));

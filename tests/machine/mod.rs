@@ -6,6 +6,7 @@
 
 mod bulk;
 mod collections;
+mod committed;
 mod compact;
 mod coordinator;
 mod costs;

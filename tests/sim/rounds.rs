@@ -119,8 +119,25 @@ impl World<'_> {
                 }
             }
             assert!(cliffs.is_empty(), "too many rounds per request in the run of {feature:?}: {cliffs:#?}");
+            if matches!(feature, Multi(_)) {
+                let (leased, waiting) = (read_own_writes("local").await, read_own_writes("index").await);
+                assert!(leased + 10 < waiting, "reads of own writes take rounds: {leased} with leases, {waiting} without");
+            }
         });
     }
+}
+
+/// The rounds of transactions after each of which their client reads a key. Without a lease, that read has to have the commit logged.
+async fn read_own_writes(reads: &str) -> u32 {
+    let mut client = Client::new(client_address(0));
+    ask(&mut client, &["CONFIG", "SET", "reads", reads]).await;
+    let before = log_entries().await;
+    let write: Vec<&str> = "MSET a 1 b 1 c 1 d 1 e 1 f 1".split(' ').collect();
+    for _ in 0..40 {
+        ask(&mut client, &write).await;
+        ask(&mut client, &["GET", "a"]).await;
+    }
+    log_entries().await - before
 }
 
 /// Returns a connection that has to be read for as long as the feature is in use.

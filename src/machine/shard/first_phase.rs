@@ -151,6 +151,7 @@ impl Shard {
             scope: prepare.scope.detached(),
             writes: view.writes,
             replies: unrecorded::stored(&replies, &prepare.conditions),
+            is_committed: false,
             is_long_for_feeds: !self.keyspace.queues.is_empty()
                 && (prepare.is_long() || self.takes_long(&prepare.commands)),
         };

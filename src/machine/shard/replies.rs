@@ -68,7 +68,7 @@ fn run_one(command: &Command, view: &mut Overlay<'_>, full: bool) -> Reply {
 }
 
 /// Runs independent commands until their replies are large, or one is refused by a limit. At least one gets a reply, unless it has to
-/// wait for room. The view must have no buffered writes.
+/// wait for room. If any of them writes, the view must have no buffered writes.
 pub(crate) fn of_first(commands: &[Command], view: &mut Overlay<'_>, full: bool) -> Vec<Reply> {
     let (mut replies, mut bytes) = (Vec::with_capacity(commands.len()), 0);
     for command in commands {

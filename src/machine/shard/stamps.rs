@@ -75,11 +75,13 @@ pub(super) fn stamp(commands: &[Command], replies: &mut [Reply], writes: &Writes
 impl Shard {
     /// The version that the writes of a committed attempt get; see the module.
     pub(super) fn version_for(&self, intent: &Intent, applying: &Applying) -> u64 {
+        self.stamped_version(intent).unwrap_or(applying.version)
+    }
+
+    /// That version, unless it will be the one of the commit's entry.
+    pub(crate) fn stamped_version(&self, intent: &Intent) -> Option<u64> {
         let prepared = intent.at + self.slots.ahead;
-        if self.keyspace.rules >= Rules::STAMPS && self.is_unused(prepared, &intent.writes) {
-            return prepared;
-        }
-        applying.version
+        (self.keyspace.rules >= Rules::STAMPS && self.is_unused(prepared, &intent.writes)).then_some(prepared)
     }
 
     /// Whether all keys that are written have lower versions. No condition names a ledger, so those don't count.

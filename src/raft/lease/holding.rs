@@ -275,8 +275,10 @@ impl Group {
             shared.leases.holding.note_use();
             let applied = state.applied?.index;
             let now = self.time_under_lease(state, read, applied)?;
-            let ReadOutcome::Ready(seen) = state.machine.read(read, now, applied) else {
-                return None;
+            let seen = match state.machine.read(read, now, applied) {
+                ReadOutcome::Ready(seen) => seen,
+                ReadOutcome::Locked => state.machine.read_committed(read, now)?,
+                ReadOutcome::Expired => return None,
             };
             shared.pace.note_use();
             shared.leases.holding.reads.add(1);
