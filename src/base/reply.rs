@@ -1,6 +1,7 @@
 //! Replies to commands, independent of the protocol version (RESP2 or RESP3).
 
 mod kind;
+mod status;
 
 use std::borrow::Cow;
 
@@ -15,7 +16,7 @@ use kind::{LEFT_OUT, TOO_LARGE};
 /// instead.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Reply {
-    Simple(Cow<'static, str>),
+    Simple(#[serde(deserialize_with = "status::read")] Cow<'static, str>),
     /// The whole error line, beginning with its code: `ERR syntax error`.
     Error(String),
     Int(i64),
