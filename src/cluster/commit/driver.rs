@@ -128,7 +128,7 @@ impl Driver {
         // Deliveries may wait for space in this channel, because the driver always drains it.
         let (reports, mut results) = mpsc::channel(TXNS_ACTIVE_MAX);
         let replica = group.clone();
-        let mut driver = Driver {
+        let mut driver = Box::new(Driver {
             group,
             router,
             pubsub,
@@ -137,7 +137,7 @@ impl Driver {
             reports,
             leading: None,
             long: BTreeSet::new(),
-        };
+        });
         replica.spawn(async move {
             // One timer for all iterations. A new one for each would wake the thread's event loop each time.
             let mut tick = pin!(tokio::time::sleep(IDLE_TICK));
@@ -221,7 +221,7 @@ impl Driver {
     }
 
     /// Executes `step`, in another thread while transactions with very many keys are under way.
-    async fn step(mut self, step: impl FnOnce(&mut Driver) + Send + 'static) -> Driver {
+    async fn step(mut self: Box<Self>, step: impl FnOnce(&mut Driver) + Send + 'static) -> Box<Driver> {
         if self.long.is_empty() {
             step(&mut self);
             return self;

@@ -4,6 +4,7 @@
 //! attempt that counts only once. When the deadline is over, the error says whether any try may have been executed.
 //! The retries of a write also end when its client has given up (`caller.rs`).
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use quorate_base::codec::CodecError;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::measures::Count;
 use quorate_base::{GroupId, NodeId, codec};
-use quorate_host::{Stripes, elsewhere};
+use quorate_host::{BoxFuture, Stripes, elsewhere};
 use quorate_machine::Read;
 use quorate_raft::{Group, GroupError, Groups, Links, SlowSteps};
 
@@ -184,14 +185,24 @@ impl Router {
     ///
     /// # Errors
     /// [`RouteError`].
-    pub(crate) async fn ask_counting(
+    pub(crate) fn ask_counting<'a>(
+        &'a self,
+        group: GroupId,
+        ask: &'a PeerRequest,
+        deadline: Instant,
+    ) -> BoxFuture<'a, Result<(PeerReply, bool), RouteError>> {
+        // Otherwise each caller's future would have room for this one, and be copied with it, even for a read under a lease.
+        Box::pin(self.keep_asking(group, ask, deadline))
+    }
+
+    async fn keep_asking(
         &self,
         group: GroupId,
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<(PeerReply, bool), RouteError> {
         let mut open = None;
-        let mut last = String::from("no leader is known");
+        let mut last = Cow::Borrowed("no leader is known");
         let (mut pause, mut search) = (PAUSE_MIN, Search::default());
         let mut target = self.leader(group);
         if self.reads_here(group, target, ask) {
@@ -228,10 +239,10 @@ impl Router {
                 }
                 GroupError::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
                 GroupError::Unknown(why) | GroupError::Stopped(why) => {
-                    last = why;
                     if sent {
-                        open = Some(last.clone());
+                        open = Some(why.clone());
                     }
+                    last = why.into();
                     None
                 }
             };

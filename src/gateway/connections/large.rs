@@ -50,7 +50,7 @@ impl Ticket {
             None => Some(reading.await),
             Some(ticket) => {
                 let limit = ticket.until.min(Instant::now() + STALL);
-                timeout_at(limit, reading).await.ok()
+                Box::pin(timeout_at(limit, reading)).await.ok()
             }
         }
     }

@@ -97,8 +97,10 @@ impl Session {
             Err(reply) => return reply,
         };
         let asker = self.tracker.asker(&remember).await;
-        let run = exec.run(&self.node, conditions, id, &mut self.order, &mut self.wrote);
-        let mut answer = run_for_client(asker, run).await;
+        let mut answer = {
+            let run = std::pin::pin!(exec.run(&self.node, conditions, id, &mut self.order, &mut self.wrote));
+            run_for_client(asker, run).await
+        };
         if let Reply::Array(all) = &mut answer {
             let (was_on, mut off_at) = (self.replies.muted() == 0, None);
             for (at, name, request) in later {

@@ -272,8 +272,10 @@ impl Writer {
         };
         let txn_deadline = txn.deadline;
         let resolve = |why| {
-            self.settler
-                .resolve(coordinator, number, txn_deadline, deadline, why)
+            Box::pin(
+                self.settler
+                    .resolve(coordinator, number, txn_deadline, deadline, why),
+            )
         };
         if let Some(error) = self.obstacle_to(commit) {
             let decided = resolve(error.to_string());
