@@ -88,7 +88,9 @@ impl Session {
     async fn take_exec(&mut self, request: Vec<Bytes>, burst: &mut Burst) {
         let place = StatsSlot::of_own("exec", &[]);
         let allowed = self.check_rights(&request);
-        let (mut multi, ..) = self.transaction.end().unwrap_or_default();
+        let Some((mut multi, ..)) = self.transaction.end() else {
+            return burst.push(Item::Ready(Reply::err("ERR EXEC without MULTI")), None, request);
+        };
         if let Err(refused) = allowed {
             self.shared.stats.rejected(place);
             let reply = burst::discarded(&refused.reply());

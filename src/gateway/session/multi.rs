@@ -35,7 +35,7 @@ impl Queued {
 }
 
 /// The commands between `MULTI` and `EXEC`.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Multi {
     /// With the commands' names.
@@ -70,7 +70,14 @@ impl Multi {
             no_database: state.no_database,
             large,
             requests: (state.login.version() > 0).then(Vec::new),
-            ..Multi::default()
+            queue: Vec::new(),
+            bytes: 0,
+            room: None,
+            spoilt: false,
+            is_over_limit: false,
+            changes_functions: false,
+            scripts: QueuedScripts::default(),
+            audited: Vec::new(),
         }
     }
 

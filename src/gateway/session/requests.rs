@@ -160,10 +160,13 @@ impl Session {
     /// Runs one request and returns its reply. Counts it, unless `MULTI` has only queued it.
     pub(super) async fn reply_to(&mut self, request: &[Bytes]) -> Reply {
         let (begun, queues) = (Instant::now(), self.transaction.is_open());
-        let reply = self.dispatch(request).await;
-        let took = begun.elapsed();
-        let args = &request[1..];
-        let data = commands::find(&request[0]);
+        let (data, args) = (commands::find(&request[0]), &request[1..]);
+        let own = if data.is_none() {
+            table::find(&request[0])
+        } else {
+            None
+        };
+        let reply = self.dispatch(data, own, request).await;
         if data.is_none_or(commands::Spec::is_audited) {
             self.audit(request, &reply);
         }
@@ -171,7 +174,6 @@ impl Session {
             // The number belonged to this command, even if the command was refused.
             self.transaction.set_number(None);
         }
-        let own = table::find(&request[0]).filter(|_| data.is_none());
         if let Some(own) = own.filter(|own| !queues || own.in_multi != InMulti::Queued || reply.is_error()) {
             self.note_outcome(own.name, request, &reply);
         }
@@ -191,6 +193,7 @@ impl Session {
                 self.shared.stats.rejected(place);
             }
         } else if !(queues && self.transaction.is_open()) {
+            let took = begun.elapsed();
             self.books.count(&[place], std::slice::from_ref(&reply), took);
             self.books.note_if_slow(&self.state.name, request, 0, took);
         }
@@ -249,10 +252,13 @@ impl Session {
 
     /// Returns the reply to a request that can't join a burst: a data command in `MULTI` or with the client's number, or one of the
     /// gateway's own commands.
-    async fn dispatch(&mut self, request: &[Bytes]) -> Reply {
+    async fn dispatch(
+        &mut self,
+        data: Option<&'static commands::Spec>,
+        own: Option<&'static GatewayCommand>,
+        request: &[Bytes],
+    ) -> Reply {
         let (name, args) = (&request[0], &request[1..]);
-        let data = commands::find(name);
-        let own = table::find(name);
         let arity = match (data, own) {
             (Some(spec), _) => commands::check_arity(spec, args),
             (None, Some(own)) if own.name == "multi" => Multi::check(args),
