@@ -14,7 +14,7 @@ from benches.harness.beside import Client
 from benches.harness.peers import positive, servers, start_quorate, with_range
 
 KEYS = 10_000
-# With shards as `quorate init` makes them, the other keys make this a transaction over several.
+# With four shards, the other keys make this a transaction over several.
 IN_TRANSACTION = ["MULTI", "{}", "INCR a", "INCR b", "INCR c", "EXEC"]
 IN_SCRIPT = "EVAL return(redis.call('JSON.NUMINCRBY',KEYS[1],ARGV[1],1)) 1 {} {}"
 
