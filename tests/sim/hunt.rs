@@ -41,6 +41,7 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
+        "reads-see-undecided" => 245,
         "reads-pass-later-locks" => 86,
         "lease-forgotten-at-restart" => 83,
         "found-vote-leads" | "acknowledged-before-write" => 76,
@@ -49,9 +50,11 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "lease-without-margin" => 64,
         "vote-not-waited-for" => 62,
         "lease-outlives-leader" => 42,
+        "silent-home-taken-for-abort" => 18,
         "lease-kept-after-slots-left" => 12,
+        "new-replica-takes-any-term" => 11,
         "records-follow-keys" => 10,
-        "script-time-unseen" | "silent-home-taken-for-abort" | "new-replica-takes-any-term" => 8,
+        "script-time-unseen" => 8,
         "one-replica-differs" => 6,
         "stamped-value-lost" | "abandoned-transactions-go-on" => 5,
         "term-without-entry" => 4,
@@ -120,7 +123,7 @@ fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
     for (mutant, seed) in [
         (Mutant::EmptiedNodeTakesAnyTerm, 0),
         (Mutant::TermWithoutEntry, 4),
-        (Mutant::NewReplicaTakesAnyTerm, 8),
+        (Mutant::NewReplicaTakesAnyTerm, 11),
     ] {
         let found = hunt(mutant, OF_EMPTIED.seeds);
         println!("{}: {found:?}", mutant.name());
