@@ -42,9 +42,17 @@ fn written_keys(nodes: &Nodes) -> Vec<String> {
 }
 
 /// Runs `meanwhile` beside clients at node 1 that write, and others whose `read` therefore has to take locks. Returns the errors that
-/// the readers have got.
-fn beside_reads(nodes: &mut Nodes, read: &[&str], meanwhile: impl FnOnce(&mut Nodes)) -> Vec<String> {
-    let (stop, reads) = (&AtomicBool::new(false), &AtomicUsize::new(0));
+/// the readers have got. The flag tells `meanwhile` whether there are any.
+fn beside_reads(
+    nodes: &mut Nodes,
+    read: &[&str],
+    meanwhile: impl FnOnce(&mut Nodes, &AtomicBool),
+) -> Vec<String> {
+    let (stop, has_failed, reads) = (
+        &AtomicBool::new(false),
+        &AtomicBool::new(false),
+        &AtomicUsize::new(0),
+    );
     let connect = || {
         let mut client = nodes.client(1);
         client.wait_for(5 * READY).expect("it is open");
@@ -67,6 +75,7 @@ fn beside_reads(nodes: &mut Nodes, read: &[&str], meanwhile: impl FnOnce(&mut No
                 while !stop.load(Ordering::Relaxed) {
                     if let Reply::Error(why) = client.call(read).expect("the node answers") {
                         errors.push(why);
+                        has_failed.store(true, Ordering::Relaxed);
                     }
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -76,7 +85,7 @@ fn beside_reads(nodes: &mut Nodes, read: &[&str], meanwhile: impl FnOnce(&mut No
         eventually("the readers are under way", READY, || {
             (reads.load(Ordering::Relaxed) > READERS).then_some(())
         });
-        meanwhile(nodes);
+        meanwhile(nodes, has_failed);
         drop(end);
         readers.map(|reader| reader.join().expect("it ends")).concat()
     })
@@ -89,7 +98,7 @@ fn slots_of_first_shard(nodes: &Nodes) -> Option<u64> {
 
 #[test]
 fn slots_move_beside_transactions_on_all_keys() {
-    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes| {
+    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes, _| {
         // One move might be lucky, and find a moment without a transaction.
         for _ in 0..3 {
             let before = slots_of_first_shard(nodes).expect("the cluster is up");
@@ -111,7 +120,7 @@ fn many_reads_of_the_same_busy_keys_do_not_time_out() {
         .into_iter()
         .chain(keys.iter().map(String::as_str))
         .collect();
-    let errors = beside_reads(&mut nodes, &read, |nodes| {
+    let errors = beside_reads(&mut nodes, &read, |nodes, _| {
         let mut client = nodes.client(1);
         client.wait_for(READY).expect("it is open");
         for _ in 0..10 {
@@ -123,12 +132,15 @@ fn many_reads_of_the_same_busy_keys_do_not_time_out() {
 
 #[test]
 fn a_read_that_takes_locks_has_no_unknown_outcome_when_the_quorum_is_lost() {
-    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes| {
+    let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes, has_failed| {
         nodes.kill(2);
         nodes.kill(3);
+        eventually("a read has failed", 5 * READY, || {
+            has_failed.load(Ordering::Relaxed).then_some(())
+        });
     });
     assert!(
-        !errors.is_empty() && errors.iter().all(|why| why.starts_with("CLUSTERDOWN")),
+        errors.iter().all(|why| why.starts_with("CLUSTERDOWN")),
         "{errors:?}"
     );
 }
