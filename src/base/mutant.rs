@@ -246,7 +246,7 @@ mutants! {
     /// Followers replace a leader without a grace period if its link breaks a second time.
     GraceOnlyOnce "grace-only-once" "P9" Nodes;
     /// A lease holder reads the writes of a transaction that may still be aborted.
-    ReadsSeeUndecided "reads-see-undecided" "P1" Nodes;
+    ReadsSeeUndecided "reads-see-undecided" "P1" Leases;
     /// A voter votes after a restart without waiting for a lease that it may have granted.
     LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Leases;
     /// A voter changes its vote without waiting for its promises, so a follower's lease outlives its leader.

@@ -41,7 +41,6 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
-        "reads-see-undecided" => 245,
         "reads-pass-later-locks" => 86,
         "lease-forgotten-at-restart" => 83,
         "found-vote-leads" | "acknowledged-before-write" => 76,
@@ -96,6 +95,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Loans => &crate::OF_REDELIVERY,
         Hunt::Timed => &crate::OF_EXPIRING,
         Hunt::Feeds => &crate::OF_FEEDS,
+        Hunt::Leases if mutant == Mutant::ReadsSeeUndecided => &crate::OF_UNDECIDED,
         Hunt::Leases => &crate::OF_LEASES,
         Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
         Hunt::Messages => &crate::OF_MESSAGES,

@@ -9,8 +9,9 @@ use quorate::base::GroupId;
 use quorate::config::Reads;
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use redis_protocol::resp2::types::BytesFrame as Frame;
 
-use crate::client::{Client, number};
+use crate::client::{Client, Sent, command, number};
 use crate::history::Shared as History;
 use crate::hosts::DriftingClock;
 use crate::profile::{Profile, Scenario, config};
@@ -24,7 +25,7 @@ const READ_EVERY: Duration = Duration::from_millis(3);
 /// A client gives up after this time, so that it is there when the next lease or leader is.
 const TIMEOUT: Duration = Duration::from_millis(15);
 
-/// The kinds of runs. The seed chooses one.
+/// The kinds of runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Trial {
     /// A follower hears nothing from its leader, or nothing passes between them.
@@ -43,8 +44,11 @@ pub enum Trial {
     Members,
     /// A follower is paused for longer than a lease, perhaps just when it gets one. Then the leader is, until it is deposed.
     Paused,
+    /// Transactions over two shards write the counter, and every other one is aborted. Leaders read the others before they are logged.
+    Transactions,
 }
 
+/// The seed chooses one of these.
 const TRIALS: [Trial; 8] = [
     Trial::Deaf,
     Trial::Lagging,
@@ -85,6 +89,32 @@ async fn count(node: usize, counter: Rc<Counter>) {
     }
 }
 
+/// Increments the counter in transactions with `other`, a key of another shard. Those in between would reset it, but fail there.
+async fn transact(node: usize, other: String, counter: Rc<Counter>, history: History) {
+    let mut client = Client::new(client_address(node));
+    let committed: [&[&str]; 4] = [&["MULTI"], &["INCR", KEY], &["SET", &other, "x"], &["EXEC"]];
+    let aborted: [&[&str]; 4] = [
+        &["MULTI", "STRICT"],
+        &["SET", KEY, "-1"],
+        &["LSET", &other, "0", "x"],
+        &["EXEC"],
+    ];
+    for block in [committed, aborted]
+        .iter()
+        .cycle()
+        .take_while(|_| !counter.stop.get())
+    {
+        if let Sent::Replied(replies) = client.send(&block.map(command)).await {
+            match &replies[3] {
+                Frame::Array(all) => counter.note(number(&all[0]).expect("only increments commit")),
+                Frame::Error(why) if why.contains("rolled back") => history.count("rollbacks beside leases"),
+                _ => {}
+            }
+        }
+        tokio::time::sleep(Duration::from_millis(40 + 7 * node as u64)).await;
+    }
+}
+
 async fn read(node: usize, counter: Rc<Counter>, history: History) {
     let mut client = Client::new(client_address(node));
     while !counter.stop.get() {
@@ -101,6 +131,14 @@ async fn read(node: usize, counter: Rc<Counter>, history: History) {
 }
 
 impl Profile {
+    pub fn draw_leases_beside_transactions(_seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            shards: 2,
+            scenario: Scenario::Leasing(Trial::Transactions),
+            ..Profile::draw_leases(0, rng)
+        }
+    }
+
     pub fn draw_leases(seed: u64, rng: &mut SmallRng) -> Profile {
         let trial = TRIALS[seed as usize % TRIALS.len()];
         Profile {
@@ -126,8 +164,15 @@ impl World<'_> {
         for node in 0..self.hosts.len() {
             let (counting, reading, history) =
                 (Rc::clone(&counter), Rc::clone(&counter), Rc::clone(&self.history));
+            let other = (trial == Trial::Transactions).then(|| self.key_apart_from_counter());
             self.sim.client(format!("leases-{node}"), async move {
-                tokio::join!(count(node, counting), read(node, reading, history));
+                let write = async {
+                    match other {
+                        Some(other) => transact(node, other, counting, Rc::clone(&history)).await,
+                        None => count(node, counting).await,
+                    }
+                };
+                tokio::join!(write, read(node, reading, Rc::clone(&history)));
                 Ok(())
             });
         }
@@ -144,6 +189,15 @@ impl World<'_> {
         counter.stop.set(true);
     }
 
+    fn key_apart_from_counter(&self) -> String {
+        let ring = config(&self.profile).ring();
+        let is_apart = |key: &String| ring.shard_of(key.as_bytes()) != ring.shard_of(KEY.as_bytes());
+        (0..100)
+            .map(|n| format!("other{n}"))
+            .find(is_apart)
+            .expect("there are two shards")
+    }
+
     fn pause_for(&mut self, ms: std::ops::Range<u64>) {
         let ms = self.rng.random_range(ms);
         self.run_for(Duration::from_millis(ms));
@@ -156,10 +210,13 @@ impl World<'_> {
         );
         let follower = (leader + self.rng.random_range(1..voters)) % voters;
         match trial {
-            Trial::Deaf if round.is_multiple_of(2) => self.pause_links(&[(follower, leader)]),
+            Trial::Deaf | Trial::Transactions if round.is_multiple_of(2) => {
+                self.pause_links(&[(follower, leader)])
+            }
             Trial::Deaf => self.pause_links(&[(follower, leader), (leader, follower)]),
             Trial::Lagging => self.let_a_follower_lag(leader, follower, round.is_multiple_of(2)),
             Trial::Reset => self.reset_links(leader),
+            Trial::Transactions => self.reset_links(self.preferred(GroupId::Shard(round as u16 / 2))),
             Trial::ResetAndRestart => {
                 // The other follower must have the whole log and no promise, so that it can be elected at once.
                 counter.rest.set(true);

@@ -201,6 +201,11 @@ const OF_LEASES: Runs = Runs {
     seeds: 8,
     draw: Profile::draw_leases,
 };
+const OF_UNDECIDED: Runs = Runs {
+    test: "reads_under_leases_see_only_committed_transactions",
+    seeds: 2,
+    draw: Profile::draw_leases_beside_transactions,
+};
 const OF_CONNECTIONS: Runs = Runs {
     test: "clusters_stay_consistent_while_single_connections_fail",
     seeds: 1,
@@ -448,6 +453,18 @@ fn clusters_stay_consistent_while_their_members_change() {
 fn reads_under_leases_are_never_stale() {
     if let Some((all, seeds)) = run_all(&OF_LEASES) {
         check_rare(&OF_LEASES, (&all, seeds), &["reads beside leases"]);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn reads_under_leases_see_only_committed_transactions() {
+    if let Some((all, seeds)) = run_all(&OF_UNDECIDED) {
+        check_rare(
+            &OF_UNDECIDED,
+            (&all, seeds),
+            &["reads beside leases", "rollbacks beside leases"],
+        );
     }
 }
 
