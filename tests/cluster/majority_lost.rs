@@ -27,6 +27,12 @@ fn has(nodes: &Nodes, wanted: [usize; 3]) -> bool {
     found == wanted.map(|count| Some(count as u64))
 }
 
+/// `recover` needs the map in the store of node 1, which gets it a moment after the node.
+fn has_kept_map(nodes: &Nodes) -> bool {
+    let store = fs::read(nodes.node_dir(1).join("store/db")).unwrap_or_default();
+    store.windows(4).any(|name| name == b"map/")
+}
+
 /// Whether all groups have all their voters. A replica counts in the list of nodes as soon as it runs, and for its group only later.
 fn is_settled(nodes: &Nodes) -> bool {
     let config = nodes.config_file().to_str().expect("a plain name");
@@ -48,7 +54,7 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
         Reply::Int(2)
     );
     eventually("the node has kept the cluster's map", SOON, || {
-        has(&nodes, [groups; 3]).then_some(())
+        (has(&nodes, [groups; 3]) && has_kept_map(&nodes)).then_some(())
     });
     let ran = recover(&nodes, &["--lost", "2,3"]);
     assert_eq!(ran.code, Some(1), "{ran:?}");
@@ -129,7 +135,7 @@ fn a_coordinator_whose_replicas_are_all_lost_begins_anew() {
             .is_ok()
     );
     eventually("node 1 has the shard and the first coordinator", SOON, || {
-        has(&nodes, [2, 1, 1]).then_some(())
+        (has(&nodes, [2, 1, 1]) && has_kept_map(&nodes)).then_some(())
     });
     nodes.kill_all();
     let ran = recover(&nodes, &["--lost", "2,3"]);
