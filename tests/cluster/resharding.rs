@@ -107,6 +107,8 @@ fn shards_are_added_and_emptied_while_clients_see_no_error() {
     let nodes = Nodes::start(|text| text);
     bank::open(&nodes);
     fill(&nodes);
+    // The watch of an absent key may fail when slots move.
+    ask(&mut nodes.client(1), &["SET", "watched", "0"]).expect("the node is up");
     let load = Load {
         addresses: Addresses::new(nodes.addresses()),
         counts: Counts::default(),

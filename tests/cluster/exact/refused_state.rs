@@ -1,7 +1,7 @@
 //! After a command that sets the state of a connection was refused, later commands don't run as if it had not been sent.
 
 use super::{assert_error, pipe, say, with_short_timeouts};
-use test_support::nodes::{NODES, Nodes, READY};
+use test_support::nodes::{NODES, Nodes, READY, group_of};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
 
@@ -108,10 +108,17 @@ fn whatever_refuses_such_a_command_the_write_behind_it_does_not_run() {
 fn watch_notices_a_key_that_has_come_and_gone_but_not_its_neighbours() {
     let nodes = Nodes::start(|config| config);
     let (mut watcher, mut other) = (nodes.client(1), nodes.client(2));
+    let shard = format!("shard-{}", nodes.config.ring().shard_of(b"{app}lock"));
+    let terms = || NODES.map(|node| group_of(&nodes.status(node)?, &shard)?["term"].as_u64());
     for (key, fails) in [("{app}lock", true), ("{app}job", false)] {
-        assert!(say(&mut watcher, "WATCH {app}lock").is_ok());
-        pipe(&mut other, &format!("SET {key} 1; DEL {key}"));
-        let replies = pipe(&mut watcher, "MULTI; SET data 1; EXEC");
+        // A new leader doesn't know the watches of absent keys.
+        let replies = eventually("the shard keeps its leader during a watch", READY, || {
+            let before = terms();
+            assert!(say(&mut watcher, "WATCH {app}lock").is_ok());
+            pipe(&mut other, &format!("SET {key} 1; DEL {key}"));
+            let replies = pipe(&mut watcher, "MULTI; SET data 1; EXEC");
+            (terms() == before).then_some(replies)
+        });
         assert_eq!(replies[2] == Reply::NilArray, fails, "{key}: {replies:?}");
     }
 }
