@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use test_support::nodes::failing::wait_leading;
 use test_support::nodes::{NODES, Nodes, group_of};
 use test_support::wait::{eventually, within};
 use test_support::wire::Reply;
@@ -43,6 +44,10 @@ fn asleep(nodes: &Nodes) -> BTreeMap<(u64, String), u64> {
 #[test]
 fn an_idle_group_sleeps_without_elections_until_it_is_used() {
     let nodes = start();
+    // Another winner of the first election would hand the group over, even in its sleep.
+    for (group, voters) in nodes.config.placement() {
+        wait_leading(&nodes, voters[0], group);
+    }
     let terms = asleep(&nodes);
     assert!(terms.len() >= NODES.len() * 4, "{terms:?}");
     let disturbed = within(OBSERVED, || {
@@ -54,19 +59,18 @@ fn an_idle_group_sleeps_without_elections_until_it_is_used() {
     });
     assert_eq!(disturbed, None, "a sleeping group has changed");
     let key = &nodes.key_per_shard("woken")[0];
-    let told = nodes
-        .client(1)
-        .call(&["SET", key, "1"])
-        .expect("the cluster is up");
-    assert!(told.is_ok(), "{told:?}");
-    let awake = replicas(&nodes).expect("all answer").into_iter();
-    let awake: Vec<_> = awake.filter(|(_, _, group)| group["asleep"] == false).collect();
-    let groups = awake.iter().map(|(_, name, _)| name.as_str());
-    assert!(groups.clone().all(|name| name == "shard-0"), "{awake:?}");
-    assert!(
-        groups.count() >= 2,
-        "the leader and a follower must be awake: {awake:?}"
-    );
+    // A follower may be asleep again before it is asked.
+    let awake = eventually("the leader and a follower are awake", LIMIT, || {
+        let told = nodes
+            .client(1)
+            .call(&["SET", key, "1"])
+            .expect("the cluster is up");
+        assert!(told.is_ok(), "{told:?}");
+        let mut awake = replicas(&nodes)?;
+        awake.retain(|(_, _, group)| group["asleep"] == false);
+        assert!(awake.iter().all(|(_, name, _)| name == "shard-0"), "{awake:?}");
+        (awake.len() >= 2).then_some(awake)
+    });
     let term = |(node, name, group): &(u64, String, Value)| {
         group["term"].as_u64() == terms.get(&(*node, name.clone())).copied()
     };

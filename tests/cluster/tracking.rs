@@ -181,7 +181,7 @@ fn every_kind_of_write_invalidates_a_copy_once() {
     reader.expect(&[stale("e")]);
     // The client's own writes, expiry, and all keys at once.
     reader.call(&["GET", "f"]);
-    reader.call(&["SET", "f", "1", "PX", "300"]);
+    reader.call(&["SET", "f", "1", "PX", "3000"]);
     reader.expect(&[stale("f")]);
     reader.call(&["TTL", "f"]);
     reader.expect(&[stale("f")]);
