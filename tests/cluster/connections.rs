@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
+use test_support::admin_port::admin;
 use test_support::nodes::{Launch, Nodes};
 use test_support::wire::{Client, Reply, encode, words};
 
@@ -149,14 +150,9 @@ fn a_node_with_few_file_descriptors_refuses_clients_and_keeps_working() {
     for n in 0..40 {
         ok(&mut writer, &["SET", &format!("key-{}", n % 4), &value]);
     }
-    let mut admin = TcpStream::connect(nodes.config.nodes[0].admin).expect("the admin port listens");
-    admin.set_read_timeout(Some(TIMEOUT)).expect("it can be set");
-    admin
-        .write_all(b"GET /health HTTP/1.0\r\n\r\n")
-        .expect("the node is up");
-    let mut health = String::new();
-    admin.read_to_string(&mut health).expect("the node is up");
-    assert!(health.contains("200 OK"), "{health}");
+    test_support::wait::eventually("the node is ready", TIMEOUT, || {
+        (admin(&nodes, 1, "/health").0 == 200).then_some(())
+    });
     let said = nodes.said(1);
     assert_eq!(said.matches("limits.connections").count(), 1, "{said}");
 }

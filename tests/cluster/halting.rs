@@ -170,7 +170,9 @@ fn an_entry_that_others_have_applied_can_only_be_retried() {
     nodes.launches.clear();
     nodes.launch(weak, None);
     assert_eq!(get(&nodes, weak, &key).as_deref(), Some("kept"));
-    assert_eq!(metric(&nodes, weak, "quorate_halted_replicas"), Some(1));
+    eventually("the halted replica is counted", READY, || {
+        metric(&nodes, weak, "quorate_halted_replicas").filter(|&count| count == 1)
+    });
     assert_eq!(admin(&nodes, weak, "/health/caught-up").0, 503);
     until_ok(&nodes, weak, &format!("QUORATE RETRY shard-0 {index}"));
     nodes.wait_ready(weak);

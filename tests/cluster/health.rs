@@ -240,7 +240,7 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
         .collect();
     assert!(client.pipeline(&sets).expect("it is up").iter().all(Reply::is_ok));
     clocks.set(1, DAY_MS);
-    eventually("node 1 leads nothing", SOON, || {
+    eventually("node 1 logs its wrong clock and leads nothing", SOON, || {
         // Writes to all shards, so that node 1 stamps entries while its clock is wrong.
         assert!(
             client
@@ -253,7 +253,11 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
             let written = client.call(&["INCR", &format!("count:{i}")]).expect("it is up");
             assert!(written.number().is_some(), "{written:?}");
         }
-        (clocks.leads(1)? == 0).then_some(())
+        let has_noticed = clocks
+            .nodes
+            .said(1)
+            .contains("s ahead of the other nodes' clocks");
+        (has_noticed && clocks.leads(1)? == 0).then_some(())
     });
     let gets: Vec<_> = keys.iter().map(|key| words(&["GET", key])).collect();
     for reply in client.pipeline(&gets).expect("it is up") {
@@ -264,12 +268,6 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
     assert!(
         text.contains("clock is 86") && text.contains("s ahead of"),
         "{text}"
-    );
-    assert!(
-        clocks
-            .nodes
-            .said(1)
-            .contains("s ahead of the other nodes' clocks")
     );
     clocks.set(1, 0);
     eventually("node 1 leads again", SOON, || {

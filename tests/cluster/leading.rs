@@ -129,7 +129,10 @@ fn leadership_does_not_move_if_the_config_says_spread() {
         let went = within(STAYS, || led_at(&nodes, other).then_some(()));
         assert_eq!(went, None, "node {other} leads");
     });
-    assert!(led_at(&nodes, preferred));
+    // A leader that had followed the writes would stay for a minute.
+    eventually("all nodes name the preferred one", FOLLOWS / 2, || {
+        led_at(&nodes, preferred).then_some(())
+    });
 }
 
 /// Starts a node in this process. Its threads seem idle until `busy_since` is set, and saturated from then on.

@@ -147,7 +147,10 @@ fn a_stopping_node_answers_running_commands_and_is_not_ready() {
     let mut nodes = Nodes::start(|text| text);
     let config = nodes.config_file().to_str().expect("a plain name").to_owned();
     let healthy = |check: &str| quorate(&["health", check, "--config", &config, "--node", "2"]).code;
-    assert_eq!(["live", "started", "ready", "next"].map(&healthy), [Some(0); 4]);
+    assert_eq!(["live", "started"].map(&healthy), [Some(0); 2]);
+    for check in ["ready", "next"] {
+        eventually(check, ENDS, || healthy(check).filter(|&code| code == 0));
+    }
     // Only two other replicas can have the write, so this waits until its time is over.
     let (mut waits, mut blocked, mut idle) = (nodes.client(2), nodes.client(2), nodes.client(2));
     assert!(waits.call(&["SET", "k", "v"]).expect("the node is up").is_ok());
