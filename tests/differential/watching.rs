@@ -9,9 +9,13 @@ use quorate::machine::Touches;
 use quorate::machine::commands::parse;
 use quorate::resp::Protocol;
 use quorate::testing::Cluster;
+use serde_json::Value;
 use test_support::examples::{self, Example, UNPACKED, Words};
+use test_support::nodes::READY;
 use test_support::redis::{Connection, Server};
 use test_support::resp::Reply;
+use test_support::wait::eventually;
+use test_support::wire::Client;
 
 /// So many keys of a command are watched, each by its own connection.
 const WATCHERS: usize = 3;
@@ -182,6 +186,25 @@ fn each_write_fails_the_same_watches_as_in_redis() {
     assert!(found.is_empty(), "{}", found.join("\n"));
 }
 
+/// The term of each replica of each shard. If these change, a new leader may have failed the watches of absent keys (docs/differences.md).
+fn shard_terms(cluster: &Cluster) -> Vec<Option<u64>> {
+    let mut terms = Vec::new();
+    for node in cluster.addrs() {
+        let mut client = Client::open(node).expect("the node listens");
+        let reply = client.call(&["QUORATE", "STATUS"]).expect("it answers");
+        let status: Value = serde_json::from_str(&reply.text().expect("a text")).expect("it is JSON");
+        for group in status["groups"].as_array().expect("a list") {
+            if group["group"]
+                .as_str()
+                .is_some_and(|name| name.starts_with("shard-"))
+            {
+                terms.push(group["term"].as_u64());
+            }
+        }
+    }
+    terms
+}
+
 #[test]
 fn a_watch_of_absent_keys_holds_at_each_node_while_other_keys_are_deleted() {
     let cluster = Cluster::start(3, 4).expect("a cluster");
@@ -194,19 +217,27 @@ fn a_watch_of_absent_keys_holds_at_each_node_while_other_keys_are_deleted() {
     let (watched, others) = (keys("user:", 200), keys("session:", 4000));
     let script = "return redis.call('INCR', 'a')";
     for queued in [&["GET", "a"][..], &["INCR", "a"], &["EVAL", script, "0"]] {
-        for watcher in &mut side.watchers {
-            call(watcher, &["WATCH"], &watched);
-        }
-        call(&mut side.writer, &["MSET"], &others);
-        call(&mut side.writer, &["DEL"], &others);
-        for words in [&["SELECT", "1"][..], &["FLUSHDB"], &["SELECT", "0"]] {
-            call(&mut side.writer, words, &[]);
-        }
-        for watcher in &mut side.watchers {
-            call(watcher, &["MULTI"], &[]);
-            call(watcher, queued, &[]);
-            let reply = call(watcher, &["EXEC"], &[]);
-            assert!(matches!(reply, Reply::List(..)), "EXEC of {queued:?} has failed");
-        }
+        eventually("the shards keep their leaders during a watch", READY, || {
+            let terms = shard_terms(&cluster);
+            for watcher in &mut side.watchers {
+                call(watcher, &["WATCH"], &watched);
+            }
+            call(&mut side.writer, &["MSET"], &others);
+            call(&mut side.writer, &["DEL"], &others);
+            for words in [&["SELECT", "1"][..], &["FLUSHDB"], &["SELECT", "0"]] {
+                call(&mut side.writer, words, &[]);
+            }
+            let mut all_hold = true;
+            for watcher in &mut side.watchers {
+                call(watcher, &["MULTI"], &[]);
+                call(watcher, queued, &[]);
+                all_hold &= matches!(call(watcher, &["EXEC"], &[]), Reply::List(..));
+            }
+            assert!(
+                all_hold || shard_terms(&cluster) != terms,
+                "EXEC of {queued:?} has failed"
+            );
+            all_hold.then_some(())
+        });
     }
 }
