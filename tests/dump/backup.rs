@@ -179,6 +179,23 @@ fn tar_unpacks_a_backup_from_standard_output() {
 }
 
 #[test]
+fn keep_is_refused_for_a_backup_to_standard_output() {
+    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let ran = quorate(
+        &["backup", "--keep", "2"],
+        Path::new("-"),
+        Some(cluster.addrs()[0]),
+    );
+    let said = String::from_utf8_lossy(&ran.stderr);
+    assert_eq!(ran.status.code(), Some(2), "{said}");
+    assert!(
+        said.contains("--keep cannot delete") && said.contains("name a directory or a bucket"),
+        "{said}"
+    );
+    assert!(ran.stdout.is_empty(), "an archive was written all the same");
+}
+
+#[test]
 fn a_restore_says_why_the_cluster_has_fewer_keys_than_the_backup() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let cluster = Cluster::start(1, 1).expect("a cluster");
