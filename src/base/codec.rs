@@ -15,7 +15,7 @@ use super::limits::{FRAME_BYTES_MAX, LARGE_BYTES};
 /// allocated but not touched costs nothing.
 const OWN_BYTES_MAX: usize = 16 << 30;
 /// Capacity that a thread's scratch buffer may keep after use.
-const SCRATCH_BYTES_MAX: usize = 64 << 10;
+const SCRATCH_BYTES_MAX: usize = 256 << 10;
 
 thread_local! {
     /// Values are encoded here first, then copied to a buffer of the right size. Encoding into a new buffer

@@ -37,8 +37,8 @@ pub fn slot_of_name(name: &[u8]) -> u16 {
     } else {
         (head, words)
     };
-    let next = |crc, word: &[u8; 8]| crc16(u64::from(crc) << 48 ^ u64::from_be_bytes(*word));
-    words.iter().fold(crc16(head), next) % SLOTS
+    let next = |rest, word: &[u8; 8]| shift_out(rest) ^ u64::from_be_bytes(*word);
+    crc16(words.iter().fold(head, next)) % SLOTS
 }
 
 /// Splits bytes into words. Leading zeros don't change the CRC, so the incomplete one comes first.
@@ -56,6 +56,14 @@ fn has_brace(word: u64) -> bool {
     const ONES: u64 = u64::from_ne_bytes([1; 8]);
     let zero_at_braces = word ^ (ONES * u64::from(b'{'));
     zero_at_braces.wrapping_sub(ONES) & !zero_at_braces & ONES << 7 != 0
+}
+
+/// The remainder of `word` · x⁶⁴ divided by x⁶⁴ + x⁴⁸ + x²⁰ + 1, found as in [`crc16`]. That is the fourth power of the CRC's polynomial, so
+/// the remainder has the same CRC as the product.
+fn shift_out(word: u64) -> u64 {
+    let mut quotient = word ^ word >> 16 ^ word >> 44;
+    quotient ^= quotient >> 32;
+    quotient << 48 ^ quotient << 20 ^ quotient
 }
 
 /// The CRC of eight bytes: the remainder of `word` · x¹⁶ divided by x¹⁶ + x¹² + x⁵ + 1. Each lookup of a key needs it, and the tables of

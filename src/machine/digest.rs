@@ -45,16 +45,12 @@ impl fmt::Display for Digest {
 }
 
 /// A key's summand in the digest.
-pub(super) fn share(key: Stored<'_>) -> u64 {
-    share_at(key, key.version())
-}
-
-/// As [`share`], for a key that gets this version where it arrives.
+/// `version` is the one that it gets where it arrives.
 pub(super) fn share_at(key: Stored<'_>, version: u64) -> u64 {
     share_of(key.name(), key.expires(), version, key.value().hash())
 }
 
-/// As [`share`], but computes the value's hash from its bytes instead of using the stored one.
+/// As [`share_at`], but computes the value's hash from its bytes instead of using the stored one.
 pub(super) fn share_by_bytes(key: Stored<'_>) -> u64 {
     share_of(
         key.name(),
@@ -64,7 +60,7 @@ pub(super) fn share_by_bytes(key: Stored<'_>) -> u64 {
     )
 }
 
-/// As [`share`], from the parts of an object. `value` is the hash of its value.
+/// As [`share_at`], from the parts of an object. `value` is the hash of its value.
 pub(super) fn share_of(key: &[u8], expires: Option<Millis>, version: u64, value: u64) -> u64 {
     // Odd constants (of SplitMix64) give versions and expiries different effects. No expiry is 0, so an expiry at time 0 is 1.
     const VERSION: u64 = 0xbf58_476d_1ce4_e5b9;

@@ -89,31 +89,33 @@ impl Locks {
     /// Locks `scope` for `owner`.
     ///
     /// # Panics
-    /// If any part of it is locked. The caller has to check that first.
+    /// If another attempt has locked any part of it. The caller has to check that first.
     pub fn lock(&mut self, scope: &Scope, owner: AttemptId) {
-        assert!(
-            self.in_the_way(scope).is_empty(),
-            "{owner} locks what another transaction holds"
-        );
-        match scope {
-            Scope::Keys(keys) => self.owners.extend(keys.iter().map(|key| (key.clone(), owner))),
-            Scope::All => self.whole = Some(owner),
-        }
+        let was_free = match scope {
+            // A scope may name a key twice.
+            Scope::Keys(keys) => {
+                self.whole.is_none()
+                    && keys
+                        .iter()
+                        .all(|key| *self.owners.entry(key.clone()).or_insert(owner) == owner)
+            }
+            Scope::All => self.in_the_way(scope).is_empty() && self.whole.replace(owner).is_none(),
+        };
+        assert!(was_free, "{owner} locks what another transaction holds");
     }
 
     /// Unlocks `scope` and returns the requests that waited for any part of it, in the order of their arrival.
     ///
     /// # Panics
-    /// If `owner` doesn't hold all of it.
+    /// If another attempt holds any part of it.
     pub fn unlock(&mut self, scope: &Scope, owner: AttemptId) -> BTreeSet<Ticket> {
         let mut woken = self.waiting_whole.clone();
         match scope {
             Scope::Keys(keys) => {
-                // Before any is removed, since a scope may name a key twice.
-                let holds = |key| self.owners.get(key) == Some(&owner);
-                assert!(keys.iter().all(holds), "{owner} frees a key it does not hold");
                 for key in keys {
-                    self.owners.remove(key);
+                    // A scope may name a key twice.
+                    let held_by = self.owners.remove(key).unwrap_or(owner);
+                    assert!(held_by == owner, "{owner} frees a key it does not hold");
                     woken.extend(self.waiting.get(key).into_iter().flatten());
                 }
                 key_table::trim(&mut self.owners);

@@ -89,9 +89,9 @@ pub fn encode(reply: &Reply, protocol: Protocol, out: &mut BytesMut) -> Result<(
 
 /// Writes what an array (`*`) of so many items begins with, or a bulk string (`$`) of so many bytes.
 pub fn header(out: &mut BytesMut, kind: char, len: usize) {
-    out.put_slice(kind.encode_utf8(&mut [0; 4]).as_bytes());
-    out.put_slice(itoa::Buffer::new().format(len).as_bytes());
-    out.put_slice(b"\r\n");
+    out.extend_from_slice(&[kind as u8]);
+    out.extend_from_slice(itoa::Buffer::new().format(len).as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
 
 fn pairs(

@@ -167,15 +167,14 @@ fn header(buffer: &mut BytesMut, wrong: &str) -> Result<Option<i64>, ProtocolErr
 /// Fast path for headers of only a few digits, which almost all are. Every argument has one. Returns the
 /// number and the line's length.
 fn plain_header(buffer: &[u8]) -> Option<(i64, usize)> {
-    let mut number = 0;
-    for (at, &byte) in buffer.iter().enumerate().take(PLAIN_DIGITS + 2).skip(1) {
-        match byte {
-            b'0'..=b'9' => number = number * 10 + i64::from(byte - b'0'),
-            b'\r' if at > 1 && buffer.get(at + 1) == Some(&b'\n') => return Some((number, at + 2)),
-            _ => return None,
-        }
+    let (mut number, mut at) = (0, 1);
+    while at <= PLAIN_DIGITS
+        && let Some(digit @ b'0'..=b'9') = buffer.get(at)
+    {
+        number = number * 10 + i64::from(digit - b'0');
+        at += 1;
     }
-    None
+    (at > 1 && buffer[at..].starts_with(b"\r\n")).then_some((number, at + 2))
 }
 
 /// Parses an inline command: words, `"quoted \n text"`, `'quoted text'`.

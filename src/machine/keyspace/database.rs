@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
-use super::object::{Object, Record};
+use super::object::{Object, Record, cost};
 use super::page::{Expiries, Stored};
 use super::slot_counts::SlotCounts;
 use super::slots::{Hashed, Scanned, Slot};
 use super::{Edited, Key, Value};
-use crate::digest::{share, share_by_bytes};
+use crate::digest::{share_by_bytes, share_of};
 use crate::rules::Rules;
 use crate::values::stream::{self, Stream};
 use quorate_base::Millis;
@@ -62,17 +62,6 @@ pub(super) struct Sums {
 }
 
 impl Sums {
-    fn of(key: Stored<'_>) -> Sums {
-        Sums {
-            len: 1,
-            digest: share(key),
-            bytes: key.cost(Rules::COMPACT_VALUES),
-            earlier_bytes: key.cost(Rules::FIRST),
-            expiring: key.expires().is_some().into(),
-            expiry_times: key.expires().unwrap_or(0).into(),
-        }
-    }
-
     fn add(&mut self, other: Sums) {
         self.len += other.len;
         self.digest = self.digest.wrapping_add(other.digest);
@@ -102,10 +91,18 @@ struct Part {
 
 impl Part {
     fn of(key: Stored<'_>) -> Part {
+        let (name, value, expires) = (key.name(), key.value(), key.expires());
         Part {
-            sums: Sums::of(key),
-            field_expiry: key.value().next_expiry(),
-            chore: stream::of(key.value()).and_then(Stream::next_chore),
+            sums: Sums {
+                len: 1,
+                digest: share_of(name, expires, key.version(), value.hash()),
+                bytes: cost(name, value, expires, Rules::COMPACT_VALUES),
+                earlier_bytes: cost(name, value, expires, Rules::FIRST),
+                expiring: expires.is_some().into(),
+                expiry_times: expires.unwrap_or(0).into(),
+            },
+            field_expiry: value.next_expiry(),
+            chore: stream::of(value).and_then(Stream::next_chore),
         }
     }
 }
