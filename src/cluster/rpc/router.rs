@@ -171,9 +171,7 @@ impl Router {
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<PeerReply, RouteError> {
-        if let PeerRequest::Read(read) = ask
-            && let Some(seen) = self.group(group).and_then(|group| group.read_under_lease(read))
-        {
+        if let Some(seen) = self.read_under_lease(group, ask) {
             return Ok(PeerReply::Seen(seen));
         }
         self.ask_counting(group, ask, deadline)

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -86,16 +87,24 @@ impl Independent {
         commands: Vec<Command>,
         since: Option<u64>,
     ) -> BoxFuture<'_, Result<Answered>> {
-        Box::pin(self.run_on(shard, commands, since))
+        if commands.iter().any(Command::is_write) {
+            Box::pin(self.write_on(shard, commands))
+        } else {
+            Box::pin(self.read_on(shard, commands, since))
+        }
     }
 
-    async fn run_on(&self, shard: u16, commands: Vec<Command>, since: Option<u64>) -> Result<Answered> {
+    /// Returns the deadline of a request that needs `more` time than the usual one.
+    fn begin_wait(&self, more: Duration) -> (Instant, Waiting) {
+        (
+            Instant::now() + self.planner.request_timeout() + more,
+            Waiting::after(more),
+        )
+    }
+
+    async fn write_on(&self, shard: u16, commands: Vec<Command>) -> Result<Answered> {
         let more = time_for_commands(&commands);
-        let deadline = Instant::now() + self.planner.request_timeout() + more;
-        let _waiting = Waiting::after(more);
-        if commands.iter().all(|command| !command.is_write()) {
-            return self.read_on(shard, commands, since, deadline).await;
-        }
+        let (deadline, _waiting) = self.begin_wait(more);
         // Only the leader knows how much memory keys take that its clients have deleted.
         if self.memory.refuses(&commands)
             && self
@@ -131,13 +140,7 @@ impl Independent {
         })
     }
 
-    async fn read_on(
-        &self,
-        shard: u16,
-        commands: Vec<Command>,
-        since: Option<u64>,
-        deadline: Instant,
-    ) -> Result<Answered> {
+    async fn read_on(&self, shard: u16, commands: Vec<Command>, since: Option<u64>) -> Result<Answered> {
         let (seed, misses) = (random_u64(), self.reader.reports_misses());
         let epoch = since.map(|_| self.router.map().get().epoch);
         let request = PeerRequest::Read(if self.planner.reads_pipelines() {
@@ -156,11 +159,15 @@ impl Independent {
                 misses,
             }
         });
-        let (replies, missed, unchanged) = match self
-            .reader
-            .ask_to_read(GroupId::Shard(shard), &request, deadline)
-            .await?
-        {
+        let group = GroupId::Shard(shard);
+        let seen = match self.router.read_under_lease(group, &request) {
+            Some(seen) => seen,
+            None => {
+                let (deadline, _waiting) = self.begin_wait(request.time());
+                Box::pin(self.reader.ask_to_read(group, &request, deadline)).await?
+            }
+        };
+        let (replies, missed, unchanged) = match seen {
             Seen::Pipeline {
                 replies,
                 missed,
