@@ -115,7 +115,9 @@ def measure(args: argparse.Namespace, rows: dict[str, Row], absent: set[Server])
         with servers() as stack:
             print("starting servers", file=sys.stderr)
             stage = Stage(args, stack, list(staged.values()), absent)
-            for work in dict.fromkeys(row.work for row in staged.values()):
+            # Reads come last: they saturate node 1, which then hands its leaders back and takes none for half a minute.
+            works = dict.fromkeys(row.work for row in staged.values())
+            for work in sorted(works, key=lambda work: isinstance(work, Test) and work.name == "get"):
                 alike = {name: cells_of(row, absent) for name, row in staged.items() if row.work == work}
                 print(f"measuring {', '.join(alike)}", file=sys.stderr)
                 figures = stage.in_turns(work, [cell for cells in alike.values() for cell in cells])
