@@ -127,8 +127,11 @@ impl Links {
                     Err(_) => Outgoing::put_beat(&mut buffer),
                 }
             }
-            // Messages that other tasks are about to queue can go out with the same write.
-            tokio::task::yield_now().await;
+            // Messages that other tasks are about to queue can go out with the same write. A single thread has run those tasks already,
+            // but a pool runs a woken task first. And heartbeats need the thread between the pieces of a long message.
+            if self.inner.options.threads > 1 || !outgoing.is_empty() {
+                tokio::task::yield_now().await;
+            }
             while batch.len() < 256
                 && let Ok(more) = frames.try_recv()
             {
