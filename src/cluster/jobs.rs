@@ -17,6 +17,7 @@ use super::tracking::TrackingClient;
 use quorate_base::NodeId;
 use quorate_base::measures::Count;
 use quorate_machine::Condition;
+use quorate_raft::{Lulls, Stage};
 use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 
 /// A batch keeps its keys and its room for at least this long, and for this many times as long as the last one took. After that it goes on
@@ -68,6 +69,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Jobs {
     scheduler: Mutex<Scheduler<Waiting>>,
     has_news: Notify,
+    lulls: Arc<Lulls>,
     orders: AtomicU64,
     /// How long the last batch took, without those that were stuck.
     last: Mutex<Duration>,
@@ -124,9 +126,10 @@ impl Place {
 }
 
 impl Jobs {
-    pub(crate) fn new(threads: usize) -> Jobs {
+    pub(crate) fn new(threads: usize, lulls: Arc<Lulls>) -> Jobs {
         Jobs {
             scheduler: Mutex::new(Scheduler::new(threads)),
+            lulls,
             ..Jobs::default()
         }
     }
@@ -139,6 +142,7 @@ impl Jobs {
     pub(crate) fn enter(&self, needs: Needs, one: Box<Scheduled>) -> oneshot::Receiver<Told> {
         let (task, told) = oneshot::channel();
         let caller = caller::current();
+        self.lulls.note_input(Stage::Batches);
         if self
             .scheduler
             .lock()
@@ -152,8 +156,7 @@ impl Jobs {
     /// Waits until batches may be able to start, and returns those that can.
     pub(crate) async fn start(self: &Arc<Self>) -> Vec<(Place, Vec<Waiting>)> {
         self.has_news.notified().await;
-        // Lets the requests that have arrived add their jobs. That gains a tenth on a busy key.
-        tokio::task::yield_now().await;
+        self.lulls.wait(Stage::Batches).await;
         let started = self.scheduler.lock().start();
         let place = |batch| Place {
             jobs: Arc::clone(self),

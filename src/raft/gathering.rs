@@ -9,10 +9,9 @@
 //!
 //! - nine tenths of the recent maximum of concurrent requests are there. All groups of the node are counted together, since a client's
 //!   next request often goes to another group.
-//! - a request arrives after the wait has lasted as long as the entry took (1 ms at the most).
-//! - 1 to 2 ms have passed.
+//! - it has lasted as long as the entry took (3 ms at the most). A late request notices that before the timer does.
 //!
-//! A single client is never delayed, because its next request ends the wait. After waits that gained nothing, more and more entries
+//! A single client has nobody to wait for, so it needs no timer. After waits that gained nothing, more and more entries
 //! aren't delayed.
 
 use std::sync::Arc;
@@ -20,12 +19,16 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
+use super::lulls::{Lulls, Stage};
 use quorate_base::Backoff;
 
 /// The longest wait. tokio's timers round it up to its next millisecond.
-const TIMEOUT_MAX: Duration = Duration::from_millis(1);
+const TIMEOUT_MAX: Duration = Duration::from_millis(3);
+/// With so many requests present, waits go on even if they miss some: the clients of other nodes rarely all return in time. With fewer, the
+/// processor has time to spare, and a wait in vain only adds latency.
+const LOADED: usize = 6;
 /// An entry with this many requests isn't delayed: waiting for more would leave disk and processors idle, which costs more than another
 /// entry. With 64 clients, a limit of 4 costs 17 % of SETs; 8, 16, 48 and 64 make no clear difference.
 const ENOUGH: usize = 24;
@@ -36,6 +39,8 @@ pub struct Gathering {
     state: Mutex<State>,
     /// Wakes all groups that wait.
     over: Notify,
+    /// The shorter wait that precedes every entry.
+    pub lulls: Arc<Lulls>,
 }
 
 #[derive(Default)]
@@ -64,6 +69,7 @@ impl Gathering {
     /// Counts a new request, which stands for those of `count` clients. It may end a wait.
     #[must_use]
     pub(crate) fn come_as(self: &Arc<Self>, count: usize) -> Presence {
+        self.lulls.note_input(Stage::Entries);
         let mut state = self.state.lock();
         state.present += count;
         state.most = state.most.max(state.present);
@@ -92,14 +98,14 @@ impl Gathering {
         }
         let (over, mine) = {
             let mut state = self.state.lock();
-            if state.complete() || state.backoff.skips() {
+            if state.most <= 1 || state.complete() || state.backoff.skips() {
                 return;
             }
             let until = Instant::now() + took.min(TIMEOUT_MAX);
             // Created under the lock: `end` wakes only those that exist when it is called.
             (self.over.notified(), *state.until.get_or_insert(until))
         };
-        if timeout(TIMEOUT_MAX, over).await.is_err() {
+        if timeout_at(mine, over).await.is_err() {
             let mut state = self.state.lock();
             if state.until == Some(mine) {
                 self.end(&mut state);
@@ -111,7 +117,7 @@ impl Gathering {
         if state.until.take().is_none() {
             return;
         }
-        state.backoff.note(state.complete());
+        state.backoff.note(state.complete() || state.present >= LOADED);
         if !state.complete() {
             state.most = state.present;
         }
@@ -149,6 +155,7 @@ mod tests {
     use super::*;
 
     const TOOK: Duration = Duration::from_micros(600);
+    const ROUNDED: Duration = Duration::from_millis(2);
 
     fn come(gathering: &Arc<Gathering>, count: usize) -> Vec<Presence> {
         (0..count).map(|_| gathering.come()).collect()
@@ -186,10 +193,7 @@ mod tests {
         let begin = Instant::now();
         gathering.gather(0, TOOK).await;
         drop(come(&gathering, 1));
-        let mut next = Box::pin(gathering.gather(0, TOOK));
-        assert!(poll!(&mut next).is_pending(), "there is no request yet");
-        let _again = come(&gathering, 1);
-        assert!(poll!(&mut next).is_ready());
+        gathering.gather(0, TOOK).await;
         let (gathering, _present) = sixteen_of_twenty();
         gathering.gather(ENOUGH, TOOK).await;
         assert_eq!(begin.elapsed(), Duration::ZERO);
@@ -198,6 +202,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn waits_are_bounded_and_become_rarer_when_they_gain_nothing() {
         let (gathering, mut present) = sixteen_of_twenty();
+        present.truncate(LOADED - 2);
         let mut wait = Box::pin(gathering.gather(0, TOOK));
         assert!(poll!(&mut wait).is_pending());
         advance(TOOK).await;
@@ -210,10 +215,22 @@ mod tests {
             for _ in 0..1 << (in_vain - 1) {
                 gathering.gather(0, TOOK).await;
             }
-            assert_eq!(begin.elapsed(), 2 * TIMEOUT_MAX * (in_vain - 1), "skipped");
+            assert_eq!(begin.elapsed(), ROUNDED * (in_vain - 1), "skipped");
             // No request comes. tokio's timer rounds the wait up.
             gathering.gather(0, TOOK).await;
-            assert_eq!(begin.elapsed(), 2 * TIMEOUT_MAX * in_vain);
+            assert_eq!(begin.elapsed(), ROUNDED * in_vain);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn under_load_waits_go_on_although_requests_are_missing() {
+        let gathering = Arc::new(Gathering::default());
+        for _ in 0..3 {
+            drop(come(&gathering, 20));
+            let mut wait = Box::pin(gathering.gather(0, TOOK));
+            assert!(poll!(&mut wait).is_pending());
+            let _some = come(&gathering, LOADED);
+            wait.await;
         }
     }
 

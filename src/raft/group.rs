@@ -444,6 +444,7 @@ async fn start_raft(
     log.syncs = Arc::clone(&shared.syncs);
     log.promises = Arc::clone(&shared.leases.promises);
     log.gate = Arc::clone(&shared.gate);
+    log.lulls = Arc::clone(&options.gathering.lulls);
     let past = log.look_back(options.may_have_forgotten).await;
     let past = past.map_err(|e| fails(&e))?;
     let purged_reads = log.purged_reads();

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::format::Appended;
+use super::gathering::Gathering;
 use super::group::Group;
 use super::links::guards;
 use super::links::incoming::{Incoming, Taken};
@@ -34,6 +35,7 @@ pub struct Groups {
     latest: Latest,
     room: DiskSpace,
     figures: Figures,
+    gathering: Arc<Gathering>,
     incoming: Incoming,
     stalled_calls: StalledCalls,
     /// True while the node lacks its earlier votes, because its data directory was emptied. It must not grant any then.
@@ -53,6 +55,7 @@ impl Groups {
             latest: Latest::default(),
             room: DiskSpace::default(),
             figures: Figures::default(),
+            gathering: Arc::default(),
             incoming: Incoming::new(snapshots),
             stalled_calls: StalledCalls::new(),
             refilling: AtomicBool::new(refilling),
@@ -142,6 +145,12 @@ impl Groups {
     #[must_use]
     pub fn room(&self) -> &DiskSpace {
         &self.room
+    }
+
+    /// Decides how long the groups here wait for further requests.
+    #[must_use]
+    pub fn gathering(&self) -> &Arc<Gathering> {
+        &self.gathering
     }
 
     /// What the groups here measure.

@@ -38,6 +38,7 @@ mod hibernation;
 mod lease;
 mod links;
 mod log_store;
+mod lulls;
 mod members;
 mod options;
 mod precedence;
@@ -66,6 +67,7 @@ pub use links::link::{ClusterData, LinkOptions, Links, PeerHello, Responder, Ser
 pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer};
 pub use links::wire::{LinkError, newest_wire_version};
 pub use links::{Detour, Missing, Refills};
+pub use lulls::{Lulls, Stage};
 pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder};
 pub use options::GroupOptions;
 pub use state::figures::Figures;

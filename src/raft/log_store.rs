@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::halting::Gate;
 use super::lease::Promises;
+use super::lulls::{Lulls, Stage};
 use super::members::{KnownMembers, Past};
 use super::state::syncs::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
@@ -41,6 +42,7 @@ pub(crate) struct LogStore {
     pub(super) syncs: Arc<Syncs>,
     pub(super) promises: Arc<Promises>,
     pub(super) gate: Arc<Gate>,
+    pub(super) lulls: Arc<Lulls>,
 }
 
 /// A flag that is set when a replication stream has asked for purged entries.
@@ -101,6 +103,7 @@ impl LogStore {
             syncs: Arc::default(),
             promises: Arc::default(),
             gate: Arc::default(),
+            lulls: Arc::default(),
         }
     }
 
@@ -210,7 +213,6 @@ impl LogStore {
             return self.journal.append(records, None);
         }
         let syncs = Arc::clone(&self.syncs);
-        syncs.begin(last);
         let done = Box::new(move |result| {
             syncs.note(last);
             callback.io_completed(result);
@@ -218,9 +220,9 @@ impl LogStore {
         self.journal.queue(records, Some(done))?;
         if self.journal.claim_flush() {
             // Other groups' entries often come with the same message. They would have to wait for a second sync.
-            let journal = self.journal.clone();
+            let (journal, lulls) = (self.journal.clone(), Arc::clone(&self.lulls));
             quorate_host::spawn(async move {
-                tokio::task::yield_now().await;
+                lulls.wait(Stage::Sync).await;
                 journal.flush();
             });
         }

@@ -28,6 +28,7 @@ use super::entry::Payload;
 use super::gathering::{Gathering, Presence};
 use super::group::GroupError;
 use super::hibernation::Hibernation;
+use super::lulls::Stage;
 use super::options::GroupOptions;
 use super::precedence::{self, Precedence};
 use super::state::figures::Figures;
@@ -182,8 +183,7 @@ impl Proposer {
                     if taken == 0 {
                         return;
                     }
-                    // Lets tasks that are ready to run add their requests. That costs nothing if there are none.
-                    tokio::task::yield_now().await;
+                    self.gathering.lulls.wait(Stage::Entries).await;
                     while waiting.len() < BATCH_REQUESTS_MAX
                         && let Ok(more) = queue.try_recv()
                     {

@@ -102,7 +102,8 @@ fn planner(wiring: &Wiring<'_>) -> Arc<Planner> {
 
 fn basics(wiring: &Wiring<'_>) -> Basics {
     let Wiring { router, state, .. } = *wiring;
-    let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me())));
+    let lulls = Arc::clone(&wiring.groups.gathering().lulls);
+    let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me()), lulls));
     let planner = planner(wiring);
     let time = Arc::new(ClusterTime::new(
         router.clone(),

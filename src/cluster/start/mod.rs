@@ -353,7 +353,6 @@ async fn start_groups(
         journal: journal.clone(),
         snapshots: snapshots.clone(),
         confirmer: Confirmer::start(inner.links.clone(), time_limit),
-        gathering: Arc::default(),
         archive: start_archive(node).await?,
         gates: gates.map(Arc::new),
     };

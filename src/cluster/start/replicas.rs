@@ -12,9 +12,7 @@ use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_host::{Clock, Uptime};
 use quorate_raft::halting::{Gate, Gates};
-use quorate_raft::{
-    Confirmer, Gathering, Group, GroupOptions, Groups, HibernationOptions, LeaseOptions, Links,
-};
+use quorate_raft::{Confirmer, Group, GroupOptions, Groups, HibernationOptions, LeaseOptions, Links};
 use quorate_storage::archive::Archive;
 use quorate_storage::{Journal, Snapshots};
 
@@ -33,7 +31,6 @@ pub(crate) struct Replicas {
     pub journal: Journal,
     pub snapshots: Snapshots,
     pub confirmer: Confirmer,
-    pub gathering: Arc<Gathering>,
     pub archive: Option<Archive>,
     /// `None` in simulations, whose crashes say nothing about entries.
     pub gates: Option<Arc<Gates>>,
@@ -70,7 +67,7 @@ impl Replicas {
             used: self.node_state.memory.used(),
             latest: self.groups.latest(),
             room: self.groups.room().clone(),
-            gathering: Arc::clone(&self.gathering),
+            gathering: Arc::clone(self.groups.gathering()),
             figures: self.groups.figures().clone(),
             boot: self.boot,
             archive: self.archive.clone(),

@@ -15,6 +15,10 @@ use quorate_config::NodeSection;
 /// 10 KiB each, and `cjson` handles tables that are nested 1,000 deep. Only the part that is used takes memory.
 pub(crate) const STACK_BYTES: usize = 16 << 20;
 
+/// A single thread polls its sockets and timers after so many tasks at the latest. That also resumes the tasks that have yielded in order to
+/// collect input, so tokio's 61 would cut the requests of a few dozen clients into several log entries and syncs.
+const PASS_TASKS_MAX: u32 = 1000;
+
 thread_local! {
     /// The node that a thread of a runtime works for.
     static SPEAKER: RefCell<Option<EnteredSpan>> = const { RefCell::new(None) };
@@ -32,7 +36,9 @@ pub(crate) fn runtime(options: &ServerOptions, speaker: &Span) -> io::Result<Run
     let mut builder = if threads > 1 {
         Builder::new_multi_thread()
     } else {
-        Builder::new_current_thread()
+        let mut builder = Builder::new_current_thread();
+        builder.event_interval(PASS_TASKS_MAX);
+        builder
     };
     let speaker = speaker.clone();
     builder

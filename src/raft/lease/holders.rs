@@ -70,6 +70,13 @@ impl Holders {
         self.told.load(Ordering::Acquire)
     }
 
+    pub(crate) fn has_lease(&self, node: NodeId) -> bool {
+        self.by_node
+            .borrow()
+            .get(&node)
+            .is_some_and(|holder| Instant::now() < holder.until)
+    }
+
     /// Registers a lease, and returns the log's last index. Entries up to there may be committed without a receipt.
     fn grant(&self, node: NodeId, vote: Vote, last_index: impl FnOnce() -> u64) -> Option<u64> {
         let (now, mut granted) = (Instant::now(), None);

@@ -10,7 +10,7 @@
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `bare_commits` delays commit indexes, so that they
 //! travel with log entries. `guards` keeps stale calls from doing harm.
 
-pub(crate) mod bare_commits;
+pub(crate) mod commit_index;
 mod detours;
 mod dial;
 pub(crate) mod framing;

@@ -16,7 +16,7 @@ use openraft::raft::{
 };
 use openraft::{EntryPayload, OptionalSend, RaftNetworkFactory, RaftNetworkV2, Snapshot};
 
-use super::bare_commits::with_fewer_bare_commits;
+use super::commit_index::{CommitSteps, with_fewer_bare_commits};
 use super::framing::time_for;
 use super::link::Links;
 use super::wire::{Call, LinkError, Return, SnapshotPart};
@@ -183,12 +183,14 @@ impl Network {
     {
         let mut input = Box::pin(with_fewer_bare_commits(input).fuse());
         let (mut in_flight, mut is_long) = (FuturesOrdered::new(), false);
+        let mut commits = CommitSteps::default();
         let fragment_bytes = self.links.inner.options.network.fragment_bytes() as u64;
         Box::pin(futures::stream::poll_fn(move |context| {
             // The next append would overtake one that is sent in pieces.
             while in_flight.len() < if is_long { 1 } else { APPENDS_IN_FLIGHT_MAX }
-                && let Poll::Ready(Some(request)) = input.poll_next_unpin(context)
+                && let Poll::Ready(Some(mut request)) = input.poll_next_unpin(context)
             {
+                commits.pace(&mut request, || self.shared.leases.holders.has_lease(self.target));
                 let bytes = request
                     .entries
                     .iter()

@@ -354,9 +354,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 tokio::task::yield_now().await;
             }
             let (entry, responder) = item?;
-            if responder.is_none() {
-                self.shared.syncs.yield_to_next_append(entry.log_id.index).await;
-            }
             match &entry.payload {
                 EntryPayload::Blank => self.shared.skip(entry.log_id, None),
                 EntryPayload::Membership(membership) => {

@@ -1,4 +1,4 @@
-//! Delays appends that carry only a commit index, so that it can travel with the next entries. openraft sends one after each commit.
+//! Tells followers of commits less often than openraft would. It sends an append after each commit, and each would apply a single entry.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use futures::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::Instant;
 
-use crate::TypeConfig;
+use crate::{LogId, TypeConfig};
 
 /// Longest delay of a commit index.
 const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
@@ -29,6 +29,46 @@ where
         }
         Some((request, (input, false)))
     })
+}
+
+/// A follower is told of commits when so many entries have been committed, at the latest.
+const STEP_ENTRIES_MAX: u64 = 16;
+
+/// Lets the commit index of a busy stream rise in steps, so that the follower applies several entries at a time.
+#[derive(Default)]
+pub(crate) struct CommitSteps {
+    /// The last commit index that was passed on, and when.
+    told: Option<(LogId, Instant)>,
+}
+
+impl CommitSteps {
+    /// Repeats the last commit index if that is recent. An earlier index of the same leader is always safe: it is as if the append had been
+    /// sent before the commit. `is_urgent`: the follower answers reads, but not those of keys in entries that it hasn't applied.
+    pub(crate) fn pace(
+        &mut self,
+        request: &mut AppendEntriesRequest<TypeConfig>,
+        is_urgent: impl FnOnce() -> bool,
+    ) {
+        let (Some(committed), now) = (request.leader_commit, Instant::now()) else {
+            return;
+        };
+        // The commit of that entry causes another append, so the follower isn't left behind when the writes end.
+        let has_uncommitted = request
+            .entries
+            .last()
+            .is_some_and(|last| last.log_id.index > committed.index);
+        match self.told {
+            Some((told, at))
+                if has_uncommitted
+                    && now < at + COMMIT_DELAY_MAX
+                    && committed.index < told.index + STEP_ENTRIES_MAX
+                    && !is_urgent() =>
+            {
+                request.leader_commit = Some(told);
+            }
+            _ => self.told = Some((committed, now)),
+        }
+    }
 }
 
 #[cfg(test)]
@@ -84,6 +124,28 @@ mod tests {
         let ((committed, entries), waited) = next().await;
         assert_eq!((committed, entries), (5, 0));
         assert!(waited >= COMMIT_DELAY_MAX, "{waited:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_commit_index_of_a_busy_stream_rises_in_steps() {
+        let mut steps = CommitSteps::default();
+        let mut told = |committed, last: Option<u64>, is_urgent| {
+            let mut request = append(committed, last.is_some());
+            if let Some(last) = last {
+                request.entries[0].log_id.index = last;
+            }
+            steps.pace(&mut request, || is_urgent);
+            summary(&request).0
+        };
+        assert_eq!(
+            [1, 2, 16, 17, 18].map(|at| told(at, Some(at + 1), false)),
+            [1, 1, 1, 17, 17]
+        );
+        assert_eq!(told(19, Some(20), true), 19, "the follower has a lease");
+        assert_eq!(told(20, None, false), 20, "the writes have ended");
+        assert_eq!(told(21, Some(21), false), 21, "no further append need follow");
+        tokio::time::advance(COMMIT_DELAY_MAX).await;
+        assert_eq!(told(22, Some(23), false), 22);
     }
 
     #[tokio::test(start_paused = true)]
