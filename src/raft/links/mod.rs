@@ -7,7 +7,7 @@
 //!
 //! `wire` defines the messages, and since which version they exist. `dial` and `greeting` make the connections to the nodes in `peers`.
 //! `detours` and `relay` lead a link through a third node if its direct path is cut or slow. `refills` refuses outdated data directories.
-//! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `bare_commits` delays commit indexes, so that they
+//! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `commit_index` delays commit indexes, so that they
 //! travel with log entries. `guards` keeps stale calls from doing harm.
 
 pub(crate) mod commit_index;
