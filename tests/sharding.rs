@@ -74,7 +74,7 @@ impl Model {
                 threads,
                 percent: 0,
                 memory: None,
-                is_nearly_full: false,
+                room: None,
             },
             slots: 100,
             planner: Planner::default(),
@@ -236,11 +236,51 @@ fn only_watched_time_counts() {
 
 #[test]
 fn small_machines_split_earlier_unless_they_are_full_or_the_number_is_fixed() {
-    for (is_auto, is_nearly_full, changes) in [(true, false, 1), (true, true, 0), (false, false, 0)] {
+    for (is_auto, room, changes) in [(true, None, 1), (true, Some(0), 0), (false, None, 0)] {
         let mut model = Model::new(1);
         model.policy.is_auto = is_auto;
         model.capacity.memory = Some(2 << 30);
-        model.capacity.is_nearly_full = is_nearly_full;
+        model.capacity.room = room;
         assert_eq!(model.run(DAY, |_| storing(600)).len(), 1 + changes);
+    }
+}
+
+/// The room of a node whose `mib` are so many percent of its `maxmemory`.
+fn room(mib: u64, percent: u64, evicts: bool) -> Option<u64> {
+    Capacity::room_within(mib << 20, (mib << 20) * 100 / percent, evicts)
+}
+
+#[test]
+fn a_split_needs_room_for_a_second_copy_of_a_large_hash_tag() {
+    for (slots, percent, evicts, splits) in [
+        (100, 82, false, true),
+        (4, 82, false, false),
+        (4, 60, false, true),
+        (100, 100, true, true),
+        (4, 85, true, false),
+    ] {
+        let mut model = Model {
+            slots,
+            ..Model::new(1)
+        };
+        model.capacity.room = room(2100, percent, evicts);
+        assert_eq!(
+            model.run(DAY, |_| storing(2100)).len() > 1,
+            splits,
+            "{slots} slots, {percent} % full"
+        );
+    }
+}
+
+#[test]
+fn a_merge_needs_room_for_the_larger_shares_of_some_nodes() {
+    for (percent, expected) in [(85, &[7][..]), (40, &[7, 4])] {
+        let mut model = Model {
+            nodes: 7,
+            numbers: vec![7],
+            ..Model::new(1)
+        };
+        model.capacity.room = room(300, percent, false);
+        assert_eq!(model.run(9 * DAY, |_| storing(700)), expected);
     }
 }

@@ -15,7 +15,9 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::relief::{Load, Measure, overloaded, relief};
+use crate::slots::AT_ONCE;
 use quorate_base::limits::SHARDS_MAX;
+use quorate_base::slot::SLOTS;
 use quorate_base::{Millis, Mutant, NodeId, mutant};
 use quorate_machine::map::MapChange;
 
@@ -58,11 +60,24 @@ pub struct Capacity {
     pub percent: u8,
     /// The memory of its machine or container.
     pub memory: Option<u64>,
-    /// Whether the second copy of slots that move might make it refuse writes.
-    pub is_nearly_full: bool,
+    /// The bytes that it can take without refusing writes or evicting many keys. `None`: it has no limit.
+    pub room: Option<u64>,
 }
 
 impl Capacity {
+    /// The [room](Capacity::room) of a node that uses so much of its `maxmemory`.
+    #[must_use]
+    pub fn room_within(used: u64, maxmemory: u64, evicts: bool) -> Option<u64> {
+        let free = maxmemory.saturating_sub(used);
+        // A cache is always full, and must still be able to split. Other nodes keep some memory for what clients write meanwhile.
+        let room = if evicts {
+            free.max(maxmemory / 8)
+        } else {
+            free.saturating_sub(maxmemory / 16)
+        };
+        (maxmemory > 0).then_some(room)
+    }
+
     fn work(&self) -> u64 {
         self.threads * u64::from(self.percent)
     }
@@ -257,14 +272,10 @@ impl View {
                     change: MapChange::GiveSlots { from, to, slots },
                 });
             }
-            // Also if nodes are full: that may be why others were added.
             Concern::Nodes => (
                 u64::from(count),
                 format!("{} nodes, {} replicas", self.nodes.len(), self.replication),
             ),
-            _ if self.nodes.values().any(|node| node.is_nearly_full) => {
-                return Err("a node has too little free memory to move slots");
-            }
             Concern::Large(_) => (
                 self.number_by_size(&slots)?,
                 format!("over {} MiB", self.bytes_max() >> 20),
@@ -286,10 +297,42 @@ impl View {
             ),
         };
         let wanted = self.fair(least);
+        // Full nodes may be why others were added.
+        if concern != Concern::Nodes && !self.has_room_for(wanted.into(), &slots) {
+            return Err("a node has too little free memory for the slots that it would get");
+        }
         let verb = if wanted < count { "merge" } else { "split" };
         Ok(Action {
             change: MapChange::Shards(wanted),
             text: format!("{verb} from {count} to {wanted}: {concern} ({figures})"),
+        })
+    }
+
+    /// Whether each node has room for its share of `wanted` shards, and for a second copy of the slots that are moving.
+    fn has_room_for(&self, wanted: usize, slots: &[(u16, Load)]) -> bool {
+        let (count, nodes) = (self.shards.len(), self.nodes.len().max(1));
+        let sizes = || self.shards.iter().map(|shard| shard.load.bytes);
+        let all: u64 = sizes().sum();
+        let each = all / wanted as u64;
+        // A large hash tag moves at once. Where the slots are unknown, it shows as a difference between shards.
+        let skew = sizes().max().unwrap_or(0) - sizes().min().unwrap_or(0);
+        let tag = slots.iter().map(|(_, load)| load.bytes).fold(skew, u64::max);
+        let moves = count.abs_diff(wanted).min(count).min(nodes);
+        let one_move = each.min(all * AT_ONCE as u64 / u64::from(SLOTS));
+        self.nodes.iter().all(|(id, node)| {
+            let is_here = |shard: &&Shard| shard.replicas.contains(id);
+            let now: u64 = self
+                .shards
+                .iter()
+                .filter(is_here)
+                .map(|shard| shard.load.bytes)
+                .sum();
+            // Replicas are spread anew only after a merge has filled the shards that stay.
+            let staying = self.shards.iter().take(wanted).filter(is_here).count();
+            let most = staying.max((wanted * self.replication).div_ceil(nodes));
+            let growth = (most as u64 * each).saturating_sub(now);
+            node.room
+                .is_none_or(|room| growth + moves.min(most) as u64 * one_move + tag < room)
         })
     }
 

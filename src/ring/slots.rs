@@ -26,7 +26,7 @@ use quorate_machine::map::{ClusterMap, MapChange, SlotMove, Slots};
 
 /// Slots of one move. More would take longer to copy, and clients wait longer for the last changes. Fewer would need more moves, and each
 /// takes some log entries.
-const AT_ONCE: usize = 512;
+pub(crate) const AT_ONCE: usize = 512;
 
 /// Slots that one shard has to give to another.
 #[derive(Debug, Clone, PartialEq, Eq)]

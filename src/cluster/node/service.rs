@@ -252,12 +252,16 @@ impl NodeState {
             return None;
         }
         let (used, limit) = (self.memory.used().get(), self.settings.maxmemory());
-        let refuses = limit > 0 && self.settings.maxmemory_policy() == Policy::NoEviction;
+        let evicts = self.settings.maxmemory_policy() != Policy::NoEviction;
         Some(Capacity {
             threads: self.threads as u64,
             percent: self.leader_watch.loads().of(router.me(), Instant::now())?.percent,
             memory: self.memory.limit(),
-            is_nearly_full: refuses && used > limit - limit / 8 || self.memory.refuses(&[]),
+            room: if self.memory.refuses(&[]) {
+                Some(0)
+            } else {
+                Capacity::room_within(used, limit, evicts)
+            },
         })
     }
 
