@@ -107,7 +107,7 @@ mod tests {
                     Stage::Entries
                 } else {
                     Stage::Sync
-                })
+                });
             };
             assert_eq!(passes(&lulls, Stage::Entries, arrive).await, expected);
         }

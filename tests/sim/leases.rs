@@ -211,7 +211,7 @@ impl World<'_> {
         let follower = (leader + self.rng.random_range(1..voters)) % voters;
         match trial {
             Trial::Deaf | Trial::Transactions if round.is_multiple_of(2) => {
-                self.pause_links(&[(follower, leader)])
+                self.pause_links(&[(follower, leader)]);
             }
             Trial::Deaf => self.pause_links(&[(follower, leader), (leader, follower)]),
             Trial::Lagging => self.let_a_follower_lag(leader, follower, round.is_multiple_of(2)),
