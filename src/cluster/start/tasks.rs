@@ -84,8 +84,9 @@ pub(super) fn follow_founders(node: &Node, phase: Phase, store: &Store, network:
             while missing_replica(&node).is_some() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            node.node_state().is_new.store(false, Ordering::Relaxed);
+            // In this order: a node that has called itself caught up must not be new again after a crash.
             claimed::note(&store, Phase::Settled).await;
+            node.node_state().is_new.store(false, Ordering::Relaxed);
         });
     }
 }

@@ -21,7 +21,7 @@ pub fn not_safe(node: &Node) -> Option<String> {
         return Some("the node's disk is full, so it misses writes".into());
     }
     let is_new = node.node_state().is_new.load(Ordering::Relaxed) && !mutant::is(Mutant::NewNodeReadyAtOnce);
-    is_new.then(|| missing_replica(node)).flatten()
+    is_new.then(|| missing_replica(node).unwrap_or_else(|| "the node has only just got its replicas".into()))
 }
 
 /// A replica that some group lacks, or has on a node that isn't there.
