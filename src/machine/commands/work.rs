@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use super::{Call, Command, Memcached, Touches, json, parse_i64};
 use crate::Writes;
-use crate::key_table::KeySet;
+use crate::key_table::{KeySet, KeyTable};
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::values::{Text, Value, ValueRef, hash};
@@ -28,6 +28,8 @@ pub(crate) enum Work {
     Visits(Extent),
     /// It looks up, sorts, adds or removes elements.
     Handles(Extent),
+    /// It removes the elements of its only value that are beyond a limit. The next such command doesn't find them any more.
+    Trims(Extent),
     /// It writes into a string, which it may have to extend to this length.
     Extends(fn(&Command) -> usize),
     /// The function returns the items.
@@ -184,6 +186,10 @@ pub struct Estimate<'a> {
     keyspace: &'a Keyspace,
     /// The items for the largest value that an earlier command may have created or renamed. Any later key may have that value.
     unseen: usize,
+    /// The items that prepared writes add to these keys.
+    grown: KeyTable<Bytes, usize>,
+    /// The items that were counted for trimming these keys.
+    trimmed: KeyTable<Bytes, usize>,
     /// The time at which the commands run, if any field of a hash has expired by then.
     expired_by: Option<Millis>,
     /// The hashes whose expired fields were counted. Only the first command drops them.
@@ -196,6 +202,8 @@ impl<'a> Estimate<'a> {
         Estimate {
             keyspace,
             unseen: 0,
+            grown: KeyTable::default(),
+            trimmed: KeyTable::default(),
             expired_by: None,
             refreshed: KeySet::default(),
         }
@@ -246,7 +254,8 @@ impl<'a> Estimate<'a> {
                 && value.weight() > ITEM_BYTES
             {
                 let seen = self.keyspace.get(key).map_or(0, |old| size(old.value()));
-                self.unseen = self.unseen.max(size(value.view()).saturating_sub(seen));
+                self.grown
+                    .insert(key.clone(), size(value.view()).saturating_sub(seen));
             }
         }
     }
@@ -297,7 +306,7 @@ impl<'a> Estimate<'a> {
                 return 0;
             }
             Work::Renames => {
-                self.unseen = self.unseen.max(sum(&|value| items_for(value.len(), value)));
+                self.creates(sum(&|value| items_for(value.len(), value)), command);
                 return if keyspace.queues.is_empty() {
                     0
                 } else {
@@ -310,7 +319,7 @@ impl<'a> Estimate<'a> {
                 count.max(sum(&|value| items_for(count, value)))
             }
             Work::Visits(extent) => within(extent, visits_for),
-            Work::Handles(extent) => within(extent, items_for),
+            Work::Handles(extent) | Work::Trims(extent) => within(extent, items_for),
             // A flat string is copied. Of one in chunks, only the new ones are written.
             Work::Extends(end) => match command.values(keyspace).find_map(ValueRef::as_str) {
                 Some(text @ Text::Chunks(_)) => end(command).saturating_sub(text.len()) / ITEM_BYTES,
@@ -319,11 +328,38 @@ impl<'a> Estimate<'a> {
             Work::Computed(items) => items(command, keyspace),
             Work::Paths { first, step } => json::work(command, first, step, sum(&|value| value.weight())),
         };
-        let unseen = self.unseen;
+        let all = own
+            .saturating_add(self.growth(command))
+            .saturating_add(self.unseen.saturating_mul(command.keys()));
         if command.amplifies() {
-            self.unseen = unseen.max(own);
+            self.creates(own, command);
         }
-        own.saturating_add(unseen.saturating_mul(command.keys()))
+        match (work, args.first()) {
+            (Work::Trims(_), Some(key)) => self.not_yet_trimmed(key, all),
+            _ => all,
+        }
+    }
+
+    /// The items that prepared writes add to the keys of a command.
+    fn growth(&self, command: &Command) -> usize {
+        match (!self.grown.is_empty()).then(|| command.touches()) {
+            Some(Touches::Keys(keys)) => keys.into_iter().filter_map(|key| self.grown.get(key)).sum(),
+            _ => 0,
+        }
+    }
+
+    /// Notes that a command makes a value of so many items out of those of its keys. It may replace one that was trimmed.
+    fn creates(&mut self, items: usize, command: &Command) {
+        self.unseen = self.unseen.max(items.saturating_add(self.growth(command)));
+        self.trimmed.clear();
+    }
+
+    fn not_yet_trimmed(&mut self, key: &Bytes, items: usize) -> usize {
+        let more = items.saturating_sub(self.trimmed.get(key).copied().unwrap_or(0));
+        if more > 0 {
+            self.trimmed.insert(key.clone(), items);
+        }
+        more
     }
 }
 
@@ -335,5 +371,40 @@ impl Overlay<'_> {
             .at(self.now())
             .of_one(command)
             .saturating_add(command.items())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::parsed;
+
+    /// The estimate for commands that follow a transaction which has added so many entries to the stream `s`.
+    fn after_adding(entries: usize, lines: &[&str]) -> usize {
+        let keyspace = Keyspace::default();
+        let mut view = Overlay::new(&keyspace, 1, 1);
+        for _ in 0..entries {
+            parsed("XADD s * event completed").run(&mut view);
+        }
+        let mut estimate = Estimate::new(&keyspace);
+        estimate.after(&view.writes);
+        estimate.of(&lines.iter().copied().map(parsed).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn the_batches_of_a_job_queue_are_short() {
+        let job = ["XADD s MAXLEN ~ 10000 * event active", "LREM active -1 7"];
+        assert!(after_adding(100, &job.repeat(50)) < LONG_WORK_ITEMS);
+    }
+
+    #[test]
+    fn elements_of_a_prepared_write_count_under_any_name() {
+        for lines in [
+            vec!["XRANGE s - +"; 3],
+            vec!["RENAME s t", "XRANGE t - +", "XRANGE t - +", "XRANGE t - +"],
+            ["COPY s t REPLACE", "XTRIM t MAXLEN 0"].repeat(3),
+        ] {
+            assert!(after_adding(1000, &lines) > LONG_WORK_ITEMS, "{lines:?}");
+        }
     }
 }

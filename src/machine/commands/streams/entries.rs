@@ -18,7 +18,7 @@ commands! {
     "xadd" "Appends an entry to a stream." {
         run: Guarded(xadd, super::feeds::refuse_change), arity: -5, keys: At(&[key_at(1, "RW update")]), across: OneKey,
         access: Writes(Grows, OfStream(Compared::Added), Rewritten(again::xadd)), misses: NoKey, reply: Short,
-        work: Handles(Part(work::trimmed)),
+        work: Trims(Part(work::trimmed)),
         examples: "flat: stream MAXLEN N * f v; flat: stream IDMPAUTO p * f #; linear: stream * (m# v); linear: stream MAXLEN 1 * f v",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast],
         tags: &[Tip("nondeterministic_output"), Pushes, TakesNothing],
@@ -55,7 +55,7 @@ commands! {
     }
     "xtrim" "Drops the oldest entries of a stream." {
         run: Guarded(xtrim, super::feeds::refuse_change), arity: -4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
-        access: Writes(Shrinks, Each(Events::STREAM, "xtrim"), Verbatim), misses: NoKey, reply: Short, work: Handles(Part(work::trimmed)),
+        access: Writes(Shrinks, Each(Events::STREAM, "xtrim"), Verbatim), misses: NoKey, reply: Short, work: Trims(Part(work::trimmed)),
         examples: "flat: stream MINID #-2; linear: stream MAXLEN N/2",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[Tip("nondeterministic_output")],
         docs: "arguments key,key,#0 trim,block(strategy,oneof(maxlen,pure-token,=MAXLEN minid,pure-token,=MINID,+6.2.0) \
