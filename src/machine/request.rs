@@ -348,8 +348,8 @@ impl Request {
             Body::Run {
                 commands, conditions, ..
             } => conditions.is_empty() && commands.iter().all(copied),
-            Body::Prepare(prepare) => prepare.commands.iter().all(copied),
-            Body::Finish(_) | Body::Forget(_) => true,
+            Body::Prepare(prepare) => prepare.commands.iter().all(|it| copied(it) || it.is_effect()),
+            Body::Finish(_) | Body::Forget(_) | Body::Room { .. } => true,
             _ => false,
         }
     }

@@ -117,6 +117,14 @@ impl Command {
         }
     }
 
+    /// Whether it commits what has run at a gateway. Its reply has nothing of its arguments, and it shares no large value with that run.
+    pub(crate) fn is_effect(&self) -> bool {
+        match self {
+            Command::Put { value, .. } => !matches!(value, Some((crate::values::Value::Large(_), _))),
+            other => matches!(other, Command::Redo(_) | Command::Stamp { .. }),
+        }
+    }
+
     /// See [`Memory::Amplifies`].
     #[must_use]
     pub fn amplifies(&self) -> bool {
