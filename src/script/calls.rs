@@ -9,7 +9,10 @@ use super::convert::arguments;
 use super::{Left, Ran, RunContext};
 use quorate_base::limits::TXN_BYTES_MAX;
 use quorate_base::{ErrorKind, Reply};
-use quorate_machine::commands::{self, Auditor, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys};
+
+use quorate_machine::commands::{
+    self, Auditor, Copies, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys,
+};
 use quorate_machine::gateway_commands::{InScripts, in_scripts};
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, FunctionFlag};
@@ -49,6 +52,7 @@ pub(crate) struct Calls<'a, 'b> {
     no_database: bool,
     guard: Option<Guard>,
     auditor: Option<Auditor>,
+    copies: Copies,
 }
 
 impl<'a, 'b> Calls<'a, 'b> {
@@ -88,13 +92,14 @@ impl<'a, 'b> Calls<'a, 'b> {
                 Some(true) => WhenFull::None,
             },
             written: 0,
+            copies: Copies::default(),
         })
     }
 
     /// Runs a command. Errors are returned as a [`Reply::Error`].
     pub(crate) fn call(&mut self, args: &MultiValue, resp3: bool) -> Reply {
         self.resp3 = resp3;
-        match arguments(args) {
+        match arguments(args, &mut self.copies) {
             Some(args) => {
                 let had_written = self.written > 0;
                 let reply = self.run(&args).unwrap_or_else(|error| error);

@@ -32,8 +32,8 @@ pub(crate) fn string_of(value: &Value) -> Option<Bytes> {
 }
 
 /// As [`argument`], for all arguments of a command. Small ones share a buffer.
-pub(crate) fn arguments(values: &MultiValue) -> Option<Vec<Bytes>> {
-    let (mut copies, mut all) = (Copies::default(), Vec::with_capacity(values.len()));
+pub(crate) fn arguments(values: &MultiValue, copies: &mut Copies) -> Option<Vec<Bytes>> {
+    let mut all = Vec::with_capacity(values.len());
     for value in values {
         all.push(match value {
             Value::String(text) => copies.of(&text.as_bytes()),

@@ -210,6 +210,22 @@ fn a_ttl_does_not_count_from_before_an_earlier_script_of_the_pipeline() {
 }
 
 #[test]
+fn scripts_of_a_pipeline_count_once_wherever_one_has_to_run_again() {
+    let nodes = Nodes::start(|config| config);
+    let mut client = nodes.client(1);
+    // `DBSIZE` needs all shards, so its run is dropped after the push.
+    let push = "local len = redis.call('rpush', KEYS[1], 1) if len == tonumber(KEYS[1]) then redis.call('dbsize') end return len";
+    for place in ["1", "2", "24", "25", "26", "40"] {
+        let replies = client.pipeline(&vec![words(&["EVAL", push, "1", place]); 40]);
+        assert_eq!(
+            replies.expect("the node answers"),
+            (1..=40).map(Reply::Int).collect::<Vec<_>>()
+        );
+        assert_eq!(say(&mut client, &format!("LLEN {place}")), Reply::Int(40));
+    }
+}
+
+#[test]
 #[ignore = "takes all cores: `bash tests/long` runs it"]
 fn a_ttl_does_not_count_the_wait_for_a_thread() {
     let nodes = Nodes::start(|config| config);

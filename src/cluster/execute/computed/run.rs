@@ -305,34 +305,35 @@ impl Run {
                 done.push((Done::Waits, Vec::new()));
                 continue;
             };
-            let budget = self.budget(task, values, place, began);
-            let most = budget.left();
-            let around = RunContext {
-                databases: self.databases,
-                outside: values,
-                known,
-                stop: Arc::clone(&task.stop),
-                budget,
-                libraries: Arc::clone(&self.libraries),
-                random: Cell::new(Random::at(task.seed)),
-                effects: RefCell::default(),
-                needs_memory: Cell::default(),
-                room,
+            let mut run = |count, shares_buffers, last_start| {
+                let around = self.context(task, values, known, place, room);
+                let most = around.budget.left();
+                let mut run = TaskRun {
+                    task,
+                    around: &around,
+                    values,
+                    scratch,
+                    peaks,
+                    last_start,
+                    shares_buffers,
+                    ended: 0,
+                };
+                let ran = run.run(count);
+                // One that had to leave has nothing left of its budget.
+                if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
+                    spent += most - around.budget.left();
+                }
+                needs_memory |= around.needs_memory.get();
+                (ran, run.ended)
             };
-            let ran = TaskRun {
-                task,
-                around: &around,
-                values,
-                scratch,
-                peaks,
+            let ran = match run(
+                task.transactions.len(),
+                self.shared && !self.has_feeds,
                 last_start,
-            }
-            .run();
-            // One that had to leave has nothing left of its budget.
-            if matches!(ran, Done::Ran(..) | Done::Left(Left::Slow)) {
-                spent += most - around.budget.left();
-            }
-            needs_memory |= around.needs_memory.get();
+            ) {
+                (Done::Left(_), ended @ 1..) => run(ended, false, Instant::now() + START_MAX).0,
+                (ran, _) => ran,
+            };
             let found = values.take_found();
             let profile = ScriptProfile {
                 takes: began.elapsed(),
@@ -348,12 +349,34 @@ impl Run {
         Some((done, needs_memory))
     }
 
-    fn budget(&self, task: &Task, values: &Values, place: Place, began: Instant) -> Budget {
+    fn context<'a>(
+        &self,
+        task: &Task,
+        values: &'a Values,
+        known: &'a RefCell<Option<KeySet>>,
+        place: Place,
+        room: Room,
+    ) -> RunContext<'a> {
+        RunContext {
+            databases: self.databases,
+            outside: values,
+            known,
+            stop: Arc::clone(&task.stop),
+            budget: self.budget(task, values, place),
+            libraries: Arc::clone(&self.libraries),
+            random: Cell::new(Random::at(task.seed)),
+            effects: RefCell::default(),
+            needs_memory: Cell::default(),
+            room,
+        }
+    }
+
+    fn budget(&self, task: &Task, values: &Values, place: Place) -> Budget {
         let after = |end| move || Instant::now() > end;
         match place {
             Place::Here(end) => Budget::brief(IN_PLACE_INSTRUCTIONS_MAX, after(end)),
             Place::Thread if self.shared => {
-                let end = began + SHARED_TIME_MAX.min(self.time_limit);
+                let end = Instant::now() + SHARED_TIME_MAX.min(self.time_limit);
                 Budget::new(INSTRUCTIONS_MAX * task.commands.len() as u64, after(end))
             }
             Place::Thread => {

@@ -1,4 +1,7 @@
-//! Runs one job of a computed batch, transaction by transaction.
+//! Runs one job of a computed batch.
+//!
+//! Writes go to a buffer, so that they can be dropped. The first write of a collection copies a part of it there, which costs as much as a
+//! short script. So the transactions of a pipeline share buffers. If one can't go on, those before it in its buffer run again without it.
 
 use std::sync::atomic::Ordering;
 
@@ -12,6 +15,9 @@ use quorate_machine::{Command, Peaks};
 use quorate_script::{Left, RunContext};
 use quorate_txn::{Ran, Scratch, Transaction};
 
+/// Most transactions in one buffer. [`Peaks`] looks at all its keys after each.
+const BUFFER_TRANSACTIONS_MAX: usize = 24;
+
 /// A job with the state of its batch.
 pub(super) struct TaskRun<'a> {
     pub task: &'a Task,
@@ -21,18 +27,28 @@ pub(super) struct TaskRun<'a> {
     pub peaks: &'a mut Peaks,
     /// No further transaction of a pipeline begins after this.
     pub last_start: Instant,
+    /// False if each transaction needs a result of its own: a script may be killed, or feeds record the effects of each.
+    pub shares_buffers: bool,
+    /// How many transactions have come to their end, even if their writes were dropped afterwards.
+    pub ended: usize,
 }
 
 impl TaskRun<'_> {
-    pub(super) fn run(mut self) -> Done {
+    /// Of a pipeline, it runs at most the first `count` transactions.
+    pub(super) fn run(&mut self, count: usize) -> Done {
         let (task, claimed) = (self.task, self.scratch.claimed());
         if !task.is_pipeline {
-            return self.run_one(&task.commands, task.strict, task.seed);
+            return self.run_buffered(&[Transaction {
+                commands: 0..task.commands.len(),
+                is_strict: task.strict,
+            }]);
         }
         let mut all = Ran::default();
-        for Transaction { commands, is_strict } in &task.transactions {
-            let seed = task.seed.wrapping_add(commands.start as u64);
-            match self.run_one(&task.commands[commands.clone()], *is_strict, seed) {
+        let shares = self.shares_buffers;
+        let alike =
+            task.transactions[..count].chunk_by(|one, next| shares && !one.is_strict && !next.is_strict);
+        for transactions in alike.flat_map(|alike| alike.chunks(BUFFER_TRANSACTIONS_MAX)) {
+            match self.run_buffered(transactions) {
                 Done::Ran(Ran {
                     replies,
                     failed: None,
@@ -42,7 +58,7 @@ impl TaskRun<'_> {
                     all.written.extend(written);
                 }
                 done if all.replies.is_empty() => return done,
-                // It had no effect. Its session sends it again, as the first of the next job.
+                // They had no effect. Their session sends them again, as the first of the next job.
                 _ => break,
             }
             if Instant::now() > self.last_start
@@ -54,16 +70,29 @@ impl TaskRun<'_> {
         Done::Ran(all)
     }
 
-    fn run_one(&mut self, commands: &[Command], is_strict: bool, seed: u64) -> Done {
-        let (around, mut left, mut count) = (self.around, None, 0);
+    /// Runs consecutive transactions on one buffer: the first, and further ones until [`TaskRun::last_start`].
+    fn run_buffered(&mut self, transactions: &[Transaction]) -> Done {
+        let (task, first, last_start) = (self.task, &transactions[0], self.last_start);
+        let (is_strict, seed) = (
+            first.is_strict,
+            task.seed.wrapping_add(first.commands.start as u64),
+        );
+        let further = transactions[1..]
+            .iter()
+            .take_while(|_| Instant::now() <= last_start);
+        let commands = std::iter::once(first)
+            .chain(further)
+            .flat_map(|one| &task.commands[one.commands.clone()]);
+        let (around, mut left, mut next) = (self.around, None, first.commands.start);
         let execute = |command: &Command, view: &mut Overlay<'_>| {
             let ran = match command {
                 Command::Eval(eval) => quorate_script::run(eval, view, around),
                 command => quorate_script::run_command(command, view, around),
             };
             self.values.end_script();
-            count += 1;
-            if count == commands.len() {
+            next += 1;
+            let is_end = transactions.iter().any(|one| one.commands.end == next);
+            if is_end {
                 self.peaks.note(view);
             }
             match ran {
@@ -75,7 +104,10 @@ impl TaskRun<'_> {
                     left = Some(Left::Limit("a command of a transaction is beyond a limit"));
                     None
                 }
-                quorate_script::Ran::Replied(reply) => Some(reply),
+                quorate_script::Ran::Replied(reply) => {
+                    self.ended += usize::from(is_end);
+                    Some(reply)
+                }
                 quorate_script::Ran::Left(why) => {
                     left = Some(why);
                     None::<Reply>
