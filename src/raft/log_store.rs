@@ -213,6 +213,7 @@ impl LogStore {
             return self.journal.append(records, None);
         }
         let syncs = Arc::clone(&self.syncs);
+        syncs.begin();
         let done = Box::new(move |result| {
             syncs.note(last);
             callback.io_completed(result);

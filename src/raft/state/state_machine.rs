@@ -346,7 +346,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut items = 0;
+        let (mut items, mut is_first) = (0, true);
         while let Some(item) = entries.next().await {
             // A replica that catches up has many short entries in a row.
             if items > LONG_WORK_ITEMS {
@@ -354,6 +354,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                 tokio::task::yield_now().await;
             }
             let (entry, responder) = item?;
+            if std::mem::take(&mut is_first) && responder.is_none() {
+                self.shared.syncs.yield_to_append().await;
+            }
             match &entry.payload {
                 EntryPayload::Blank => self.shared.skip(entry.log_id, None),
                 EntryPayload::Membership(membership) => {

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -157,7 +158,11 @@ impl Links {
         let mut incoming = Incoming::default();
         let mut long: Option<JoinHandle<()>> = None;
         loop {
-            let heard = tokio::time::timeout(SILENCE, frames.next()).await;
+            // Most frames are in the buffer already, and need no timer.
+            let heard = match futures::poll!(frames.next()) {
+                Poll::Ready(frame) => Ok(frame),
+                Poll::Pending => tokio::time::timeout(SILENCE, frames.next()).await,
+            };
             let Some(frame) = heard.map_err(|_| io::ErrorKind::TimedOut)? else {
                 return Ok(());
             };
