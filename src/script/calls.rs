@@ -9,7 +9,6 @@ use super::convert::arguments;
 use super::{Left, Ran, RunContext};
 use quorate_base::limits::TXN_BYTES_MAX;
 use quorate_base::{ErrorKind, Reply};
-
 use quorate_machine::commands::{
     self, Auditor, Copies, Eval, Guard, Spec, Tag, Where, has_block_option, with_keys,
 };
