@@ -29,13 +29,58 @@ struct Entry {
     id: u64,
     at: Millis,
     took: Duration,
-    args: Vec<Bytes>,
+    args: Args,
     address: String,
     name: Bytes,
     ended: Instant,
     sent: Vec<Sent>,
     /// `None` until the nodes have told, and if too many commands were slow at the same time.
     parts: Option<Vec<Part>>,
+}
+
+/// Shortened arguments in one buffer. Under overload all commands are slow, so an entry must cost little.
+#[derive(Debug, Default)]
+struct Args {
+    bytes: Vec<u8>,
+    ends: Vec<usize>,
+}
+
+impl Args {
+    fn push(&mut self, arg: &[u8], remark: &str) {
+        self.bytes.extend_from_slice(arg);
+        self.bytes.extend_from_slice(remark.as_bytes());
+        self.ends.push(self.bytes.len());
+    }
+
+    /// Replaces them by those of a request that ran with `others` more.
+    fn set(&mut self, request: &[Bytes], others: usize) {
+        self.bytes.clear();
+        self.ends.clear();
+        let shown = if request.len() > SLOWLOG_ARGS_MAX {
+            SLOWLOG_ARGS_MAX - 1
+        } else {
+            request.len()
+        };
+        for arg in &request[..shown] {
+            match arg.len().saturating_sub(SLOWLOG_ARG_BYTES_MAX) {
+                0 => self.push(arg, ""),
+                more => self.push(&arg[..SLOWLOG_ARG_BYTES_MAX], &format!("... ({more} more bytes)")),
+            }
+        }
+        if shown < request.len() {
+            self.push(b"", &format!("... ({} more arguments)", request.len() - shown));
+        }
+        if others > 0 {
+            self.push(b"", &format!("... ({others} more commands that ran with it)"));
+        }
+    }
+
+    fn each(&self) -> impl Iterator<Item = Bytes> {
+        let starts = std::iter::once(&0).chain(&self.ends);
+        starts
+            .zip(&self.ends)
+            .map(|(&start, &end)| Bytes::copy_from_slice(&self.bytes[start..end]))
+    }
 }
 
 /// A slow request that has ended now.
@@ -82,33 +127,9 @@ pub(super) fn redacted(request: &[Bytes]) -> Cow<'_, [Bytes]> {
 
 /// Limits the number and the length of the arguments.
 pub(super) fn shortened(request: &[Bytes]) -> Vec<Bytes> {
-    let shown = if request.len() > SLOWLOG_ARGS_MAX {
-        SLOWLOG_ARGS_MAX - 1
-    } else {
-        request.len()
-    };
-    let cut = |arg: &Bytes| match arg.len().checked_sub(SLOWLOG_ARG_BYTES_MAX) {
-        None | Some(0) => Bytes::copy_from_slice(arg),
-        Some(more) => {
-            let mut cut = arg[..SLOWLOG_ARG_BYTES_MAX].to_vec();
-            cut.extend(format!("... ({more} more bytes)").into_bytes());
-            cut.into()
-        }
-    };
-    let mut args: Vec<Bytes> = request[..shown].iter().map(cut).collect();
-    if shown < request.len() {
-        args.push(format!("... ({} more arguments)", request.len() - shown).into());
-    }
-    args
-}
-
-/// What an entry shows of a request that ran with `others` more.
-fn kept(request: &[Bytes], others: usize) -> Vec<Bytes> {
-    let mut args = shortened(&redacted(request));
-    if others > 0 {
-        args.push(format!("... ({others} more commands that ran with it)").into());
-    }
-    args
+    let mut args = Args::default();
+    args.set(request, 0);
+    args.each().collect()
 }
 
 /// The optional number of entries to show.
@@ -131,12 +152,20 @@ impl Slowlog {
     pub(crate) fn note(&self, slow: Slow<'_>, most: usize) {
         let most = most.min(SLOWLOG_LEN_MAX);
         let mut inner = self.inner.lock();
+        let oldest = (inner.entries.len() >= most)
+            .then(|| inner.entries.pop_back())
+            .flatten();
+        let (mut args, mut address) = oldest
+            .map(|oldest| (oldest.args, oldest.address))
+            .unwrap_or_default();
+        args.set(&redacted(slow.request), slow.others);
+        slow.who.0.clone_into(&mut address);
         let entry = Entry {
             id: inner.next,
             at: slow.at,
             took: slow.took,
-            args: kept(slow.request, slow.others),
-            address: slow.who.0.to_owned(),
+            args,
+            address,
             name: slow.who.1.clone(),
             ended: Instant::now(),
             sent: slow.sent,
@@ -154,7 +183,7 @@ impl Slowlog {
                 int(entry.id),
                 int(entry.at / 1000),
                 int(entry.took.as_micros() as u64),
-                Reply::Array(entry.args.iter().cloned().map(Reply::Bulk).collect()),
+                Reply::Array(entry.args.each().map(Reply::Bulk).collect()),
                 Reply::bulk(entry.address.clone()),
                 Reply::Bulk(entry.name.clone()),
             ])
@@ -174,7 +203,7 @@ impl Slowlog {
                 field("took_us", int(entry.took.as_micros() as u64)),
                 field(
                     "command",
-                    Reply::Array(entry.args.iter().take(words).cloned().map(Reply::Bulk).collect()),
+                    Reply::Array(entry.args.each().take(words).map(Reply::Bulk).collect()),
                 ),
                 field("client", Reply::bulk(entry.address.clone())),
                 field("name", Reply::Bulk(entry.name.clone())),
@@ -216,7 +245,8 @@ impl Slowlog {
         let open = asked.take_while(|entry| entry.parts.is_none());
         for entry in open.take(EXPLAINED_MAX) {
             let parts = told.parts(&entry.sent, entry.took, entry.ended.elapsed());
-            let command = entry.args.first().map(|name| text(name)).unwrap_or_default();
+            let command = entry.args.each().next().unwrap_or_default();
+            let command = text(&command);
             let (id, took, client) = (entry.id, entry.took, &entry.address);
             let spent = breakdown::summary(&parts);
             tracing::debug!(target: "slow", id, command, ?took, client, "a command was slow: {spent}");
@@ -299,7 +329,10 @@ mod tests {
         ] {
             let words: Vec<Bytes> = request.split(' ').map(Bytes::from).collect();
             let shown = shown.replace('*', "(redacted)");
-            assert_eq!(kept(&words, 0).join(&b' '), shown.as_bytes(), "{request}");
+            let log = Slowlog::default();
+            log.note(slow(&words, 0, Vec::new()), 1);
+            let kept: Vec<Bytes> = log.inner.lock().entries[0].args.each().collect();
+            assert_eq!(kept.join(&b' '), shown.as_bytes(), "{request}");
         }
     }
 
