@@ -18,12 +18,18 @@ use futures::future::select_all;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::error::Elapsed;
+use tokio::time::{Instant, timeout_at};
 
+use super::messages::{Failure, PeerReply, PeerRequest};
+use super::patience::if_quick;
 use quorate_base::{Mutant, mutant};
 
 /// The reason in the errors of abandoned writes. A client that has closed only its sending side can read it.
 pub(crate) const ABANDONED: &str = "a client closed its connection while its request had to wait";
+
+/// The first try of a request doesn't notice for this long that it is abandoned. No client gives up so soon.
+pub(super) const UNWATCHED: Duration = Duration::from_millis(25);
 
 /// Somebody who waits for writes: a client's connection, or for a coordinator the gateway of a transaction. Clones share the state.
 #[derive(Clone, Default)]
@@ -124,6 +130,26 @@ pub(crate) async fn until_abandoned<T>(work: impl Future<Output = T> + Unpin) ->
     }
 }
 
+/// Waits for the answer to a try until `limit`. Stops earlier if it is a write that is abandoned, so that it can be withdrawn.
+pub(super) async fn for_callers(
+    ask: &PeerRequest,
+    mut asked: impl Future<Output = Result<PeerReply, (Failure, bool)>> + Unpin,
+    watched_from: Instant,
+    limit: Instant,
+) -> Result<Result<PeerReply, (Failure, bool)>, Elapsed> {
+    if let Some(answer) = if_quick(&mut asked, || watched_from).await {
+        return Ok(answer);
+    }
+    let watched = async {
+        if !ask.is_for_callers() {
+            return asked.await;
+        }
+        let answer = until_abandoned(asked).await;
+        answer.unwrap_or_else(|| Err((Failure::Unknown(ABANDONED.into()), true)))
+    };
+    Box::pin(timeout_at(limit, watched)).await
+}
+
 /// Abandons those callers of the current task that have hung up, because its request has met an outage.
 pub(crate) fn note_outage() {
     // An error means that the task has no callers.
@@ -141,11 +167,16 @@ impl Waiting {
     /// `work` is the time that the request itself may need.
     #[must_use]
     pub fn after(work: Duration) -> Waiting {
-        let caller = current().filter(|caller| caller.0.waits_from.lock().is_none());
-        if let Some(caller) = &caller {
-            *caller.0.waits_from.lock() = Some(Instant::now() + work);
-        }
-        Waiting(caller)
+        Waiting::beginning(Instant::now() + work)
+    }
+
+    pub(crate) fn beginning(at: Instant) -> Waiting {
+        Waiting(current().filter(|caller| {
+            let mut waits_from = caller.0.waits_from.lock();
+            let is_outermost = waits_from.is_none();
+            waits_from.get_or_insert(at);
+            is_outermost
+        }))
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod known_users;
 pub(crate) mod messages;
 mod nearest;
 mod newer_map;
+pub mod patience;
 pub(crate) mod payloads;
 mod reach;
 pub(crate) mod router;

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::absences::Absences;
-use super::caller::{self, ABANDONED};
+use super::caller::{self, ABANDONED, UNWATCHED, for_callers};
 use super::incoming::Service;
 use super::known_map::KnownMap;
 use super::messages::{Envelope, Failure, PeerReply, PeerRequest};
@@ -199,31 +199,29 @@ impl Router {
         ask: &PeerRequest,
         deadline: Instant,
     ) -> Result<(PeerReply, bool), RouteError> {
-        let mut open = None;
-        let mut last = Cow::Borrowed("no leader is known");
+        let (mut open, mut last) = (None, Cow::Borrowed("no leader is known"));
         let (mut pause, mut search) = (PAUSE_MIN, Search::default());
-        let mut target = self.leader(group);
-        if self.reads_here(group, target, ask) {
-            target = self.inner.me;
-        }
-        let mut timeout = TRY + ask.time();
+        let mut target = self.first_target(group, ask);
+        let (mut timeout, mut unwatched) = (TRY + ask.time(), UNWATCHED);
         while !(ask.is_for_callers() && caller::is_abandoned()) {
-            let limit = deadline.min(Instant::now() + timeout);
-            let (failure, sent) =
-                match tokio::time::timeout_at(limit, self.try_for_callers(target, group, ask)).await {
-                    Ok(Ok(reply)) => {
-                        if target != self.inner.me {
-                            self.remember(group, target);
-                        }
-                        return Ok((reply, open.is_some()));
+            let now = Instant::now();
+            let limit = deadline.min(now + timeout);
+            let watched_from = limit.min(now + std::mem::take(&mut unwatched));
+            let answer = for_callers(ask, pin!(self.try_node(target, group, ask)), watched_from, limit).await;
+            let (failure, sent) = match answer {
+                Ok(Ok(reply)) => {
+                    if target != self.inner.me {
+                        self.remember(group, target);
                     }
-                    Ok(Err(failed)) => failed,
-                    Err(_) => {
-                        caller::note_outage();
-                        timeout = ask.time_after(timeout);
-                        (Failure::Unknown(self.silence(group, target)), true)
-                    }
-                };
+                    return Ok((reply, open.is_some()));
+                }
+                Ok(Err(failed)) => failed,
+                Err(_) => {
+                    caller::note_outage();
+                    timeout = ask.time_after(timeout);
+                    (Failure::Unknown(self.silence(group, target)), true)
+                }
+            };
             let hint = match GroupError::from(failure) {
                 GroupError::Busy if open.is_none() && Instant::now() >= deadline => {
                     return Err(RouteError::Busy);
@@ -259,21 +257,6 @@ impl Router {
         }
         self.abandoned().add(1);
         Err(RouteError::after(open, ABANDONED.into()))
-    }
-
-    /// As [`Router::try_node`], but stops waiting for a write when it is abandoned, so that it can be withdrawn.
-    async fn try_for_callers(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        ask: &PeerRequest,
-    ) -> Result<PeerReply, (Failure, bool)> {
-        let asked = pin!(self.try_node(node, group, ask));
-        if !ask.is_for_callers() {
-            return asked.await;
-        }
-        let answer = caller::until_abandoned(asked).await;
-        answer.unwrap_or_else(|| Err((Failure::Unknown(ABANDONED.into()), true)))
     }
 
     /// Why a try got no answer in time.
@@ -346,15 +329,19 @@ impl Router {
         u16::try_from(nearest(&coordinators, &shards, self.inner.me, pick)).unwrap_or(0)
     }
 
-    /// Whether to read from the follower on this node, because it is probably up to date and answers sooner than the
-    /// leader.
-    fn reads_here(&self, group: GroupId, leader: NodeId, ask: &PeerRequest) -> bool {
+    /// The leader, or for a read the follower on this node, if that is probably up to date and so answers sooner.
+    fn first_target(&self, group: GroupId, ask: &PeerRequest) -> NodeId {
+        let (leader, me) = (self.leader(group), self.inner.me);
         let PeerRequest::Read(read @ (Read::Run { .. } | Read::Pipeline { .. } | Read::Values { .. })) = ask
         else {
-            return false;
+            return leader;
         };
         let answers = |group: Group| group.seems_current() && !group.peek(|state| state.needs_watches(read));
-        leader != self.inner.me && self.follower(group).is_some_and(answers)
+        if leader != me && self.follower(group).is_some_and(answers) {
+            me
+        } else {
+            leader
+        }
     }
 
     /// This node's replica, if it is a follower that may serve reads. It sends its vote along, which counts towards

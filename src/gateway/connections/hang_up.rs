@@ -6,7 +6,6 @@
 use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
@@ -17,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use quorate_cluster::Node;
 use quorate_cluster::caller::Caller;
+use quorate_cluster::patience::if_quick;
 use quorate_host::Stream;
 
 /// The socket is left alone while requests take less than this. Also the pause between two looks at a request that waits.
@@ -81,14 +81,13 @@ impl HangUp {
             }
         }
         let mut work = pin!(self.caller.scope(&mut work));
-        // Reads under a lease end here, and need no timer.
-        if let Poll::Ready(done) = futures::poll!(&mut work) {
+        if let Some(done) = if_quick(&mut work, || Instant::now() + LOOK).await {
             return done;
         }
         // The socket comes first: the end of a wait and that of the stream may wake the task together.
         tokio::select! {
             biased;
-            never = self.abandon_when_given_up(stream, buffer) => match never {},
+            never = Box::pin(self.abandon_when_given_up(stream, buffer)) => match never {},
             done = work => done,
         }
     }
@@ -103,7 +102,6 @@ impl HangUp {
     }
 
     async fn abandon_when_given_up(&mut self, stream: &mut Stream, buffer: &mut BytesMut) -> Infallible {
-        sleep(LOOK).await;
         let (mut silence, mut open) = (Duration::ZERO, Duration::ZERO);
         while !self.caller.has_hung_up() {
             let began = Instant::now();

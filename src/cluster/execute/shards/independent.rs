@@ -96,10 +96,8 @@ impl Independent {
 
     /// Returns the deadline of a request that needs `more` time than the usual one.
     fn begin_wait(&self, more: Duration) -> (Instant, Waiting) {
-        (
-            Instant::now() + self.planner.request_timeout() + more,
-            Waiting::after(more),
-        )
+        let from = Instant::now() + more;
+        (from + self.planner.request_timeout(), Waiting::beginning(from))
     }
 
     async fn write_on(&self, shard: u16, commands: Vec<Command>) -> Result<Answered> {
