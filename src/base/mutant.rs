@@ -325,6 +325,8 @@ mutants! {
     AbandonedWritesResent "abandoned-writes-resent" "P12" Abandoned;
     /// A coordinator keeps preparing the transaction of a client that has given up.
     AbandonedTransactionsGoOn "abandoned-transactions-go-on" "P12" Abandoned;
+    /// A leader without a quorum queues writes behind its entries in flight.
+    QueuedWithoutQuorum "queued-without-quorum" "P12" Abandoned;
     /// A node runs the writes that have arrived while it stood still.
     StallsUnnoticed "stalls-unnoticed" "P12" Abandoned;
 

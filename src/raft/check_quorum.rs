@@ -38,6 +38,11 @@ impl CheckQuorum {
         }
     }
 
+    /// Whether openraft refuses new entries, because no quorum has answered for `election_max`.
+    pub(crate) fn is_lost(&self) -> bool {
+        self.unanswered > self.election_max && !mutant::is(Mutant::QueuedWithoutQuorum)
+    }
+
     /// Whether the replica may send heartbeats. To be called every 100 ms. `contact` is `None` if it needs no answers.
     pub(crate) fn allows_heartbeats(&mut self, contact: Option<Contact>, now: Instant) -> bool {
         if contact.is_some() && contact == self.contact && !mutant::is(Mutant::HeartbeatsWithoutQuorum) {

@@ -157,6 +157,7 @@ impl Proposer {
     pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
         let mut waiting = Vec::new();
         let mut under_way = FuturesUnordered::new();
+        let mut lacks_quorum = self.shared.lacks_quorum.subscribe();
         loop {
             // Which writes must wait for a blocked client or for memory follows from the applied state, so that has to be the latest one.
             let depth = if self.precedence.has_blocked_clients() || self.backpressure.holds_any() {
@@ -164,7 +165,9 @@ impl Proposer {
             } else {
                 self.depth.get()
             };
-            let free = under_way.len() < depth;
+            // Without a quorum, the entries in flight don't end. Requests that queued behind them would run after the outage, even if their
+            // clients have given up by then. So they go on to openraft, which refuses them.
+            let free = under_way.len() < depth || *lacks_quorum.borrow_and_update();
             let lingers = free && !self.lingering.is_empty();
             tokio::select! {
                 biased;
@@ -190,6 +193,7 @@ impl Proposer {
                         waiting.push(more);
                     }
                 }
+                Ok(()) = lacks_quorum.changed(), if !free => continue,
                 () = until(self.wake_at()), if free => {}
                 () = until(self.holds_any().then(|| Instant::now() + precedence::LOOK)), if free => {}
                 Ok(()) = self.locked_reads.changed(), if lingers || free && self.prepares.wake_at().is_some() => {}

@@ -152,12 +152,50 @@ impl World<'_> {
             "checker",
             join_all(trials.into_iter().map(Trial::check)).map(drop),
         );
+        if outage == Outage::QuorumLost {
+            self.lose_the_quorum_under_load(gateway, peer);
+        }
         if outage == Outage::GatewayPaused {
             self.serve_after_a_long_pause();
         }
         if outage == Outage::PeerCrashed {
             self.run_client("long pipeline", give_up_on_a_long_pipeline(gateway));
         }
+    }
+
+    /// Writes that come late in an outage must have no effect at all, although the leader still has entries in flight.
+    fn lose_the_quorum_under_load(&mut self, gateway: usize, peer: usize) {
+        let give_up = move |(n, trial): (u64, Trial)| async move {
+            tokio::time::sleep(Duration::from_millis(n)).await;
+            let mut client = Client::new(client_address(gateway));
+            client.timeout = Duration::from_millis(300);
+            client.send(&trial.commands()).await;
+        };
+        let early = self.draw_trials(gateway, [gateway; 2], 450);
+        let mut late = early.clone();
+        for key in late.iter_mut().flat_map(|trial| &mut trial.keys) {
+            key.push_str("-late");
+        }
+        self.crash(peer);
+        self.crash(3 - gateway - peer);
+        self.run_client("early", join_all((0..).zip(early).map(give_up)).map(drop));
+        self.run_for(Duration::from_secs(2));
+        self.run_client("late", join_all((0..).zip(late.clone()).map(give_up)).map(drop));
+        self.run_for(Duration::from_millis(100));
+        self.heal();
+        self.run_for(Duration::from_secs(4));
+        self.run_client("checker of late writes", async move {
+            let mut client = Client::new(client_address(gateway));
+            for Trial { keys, form, .. } in late {
+                for key in keys {
+                    let value = text(&ask(&mut client, &["GET", &key]).await);
+                    assert!(
+                        value.as_deref() != Some("old"),
+                        "an abandoned write has run after the outage: {key} by `{form}`"
+                    );
+                }
+            }
+        });
     }
 
     fn draw_trials(&mut self, gateway: usize, next_gateways: [usize; 2], timeout_ms_max: u64) -> Vec<Trial> {

@@ -66,11 +66,13 @@ impl Group {
             .leads_in()
             .filter(needs_others)
             .map(|term| (term, answered()));
-        let allowed = self
-            .inner
-            .check_quorum
-            .lock()
-            .allows_heartbeats(contact, Instant::now());
+        let (allowed, is_lost) = {
+            let mut check = self.inner.check_quorum.lock();
+            (check.allows_heartbeats(contact, Instant::now()), check.is_lost())
+        };
+        shared
+            .lacks_quorum
+            .send_if_modified(|lacks| std::mem::replace(lacks, is_lost) != is_lost);
         // Setting it wakes openraft's core, which an idle group must not do at each check.
         if raft.runtime_config().is_heartbeat_enabled() != allowed {
             raft.runtime_config().heartbeat(allowed);

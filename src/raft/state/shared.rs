@@ -72,6 +72,8 @@ pub(crate) struct Shared {
     pub tracked: Notify,
     /// Notified when there are messages to publish.
     pub noticed: Notify,
+    /// Whether the replica leads, but has lost its quorum.
+    pub lacks_quorum: watch::Sender<bool>,
     /// The disk space of all nodes, as far as it is known here.
     pub room: DiskSpace,
     pub members: Arc<KnownMembers>,
@@ -262,6 +264,7 @@ impl Shared {
             advancing: AdvancingTime::default(),
             tracked: Notify::new(),
             noticed: Notify::new(),
+            lacks_quorum: watch::Sender::new(false),
             room: DiskSpace::default(),
             members: Arc::default(),
             leases: Leases::default(),
