@@ -90,7 +90,7 @@ pub use quorate_txn::{Execution, Outcome, Transaction, can_join};
 pub use rpc::absences::{Absence, Halt};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
-pub use rpc::{caller, patience, sent, traces};
+pub use rpc::{caller, lazy_timeout, sent, traces};
 pub use sentinel::HostMasters;
 pub use services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use services::leaving::Leaving;

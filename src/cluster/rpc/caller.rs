@@ -21,8 +21,8 @@ use tokio::sync::Notify;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout_at};
 
+use super::lazy_timeout::if_quick;
 use super::messages::{Failure, PeerReply, PeerRequest};
-use super::patience::if_quick;
 use quorate_base::{Mutant, mutant};
 
 /// The reason in the errors of abandoned writes. A client that has closed only its sending side can read it.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use quorate_cluster::Node;
 use quorate_cluster::caller::Caller;
-use quorate_cluster::patience::if_quick;
+use quorate_cluster::lazy_timeout::if_quick;
 use quorate_host::Stream;
 
 /// The socket is left alone while requests take less than this. Also the pause between two looks at a request that waits.
