@@ -6,7 +6,9 @@ import shutil
 import subprocess
 import sys
 
-TIMEOUT_SECONDS = 120
+TIMEOUT_SECONDS = 300
+# npm would wait five minutes for a stalled request before it tries again, and would ask the registry even for what it has cached.
+FETCHING = ["--prefer-offline", "--fetch-timeout=30000", "--fetch-retries=5", "--fetch-retry-mintimeout=1000", "--fetch-retry-factor=2"]
 
 
 def install(folder, *packages):
@@ -15,6 +17,6 @@ def install(folder, *packages):
     paths = os.environ["PATH"] + os.pathsep + str(near)
     npm, node = (shutil.which(name, path=paths) for name in ("npm", "node"))
     env = dict(os.environ, PATH=paths)
-    command = [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", "--silent", *packages]
+    command = [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error", *FETCHING, *packages]
     subprocess.run(command, cwd=folder, env=env, check=True, timeout=TIMEOUT_SECONDS)
     return node, env
