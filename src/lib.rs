@@ -48,7 +48,8 @@
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
 
-pub mod client;
+#[doc(inline)]
+pub use quorate_client as client;
 #[cfg(feature = "server")]
 pub mod testing;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::request::Kind;
 use super::{Client, Frame, Request, Value};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 impl Client {
     /// Executes commands as one transaction, once, and returns a reply for each, which may be an error. `SELECT` must not be among them:
@@ -12,7 +12,8 @@ impl Client {
     ///
     /// # Errors
     /// As [`Client::command`]. Nothing has happened if it is [`Error::Aborted`] or [`Error::Invalid`].
-    pub(crate) async fn execute(&self, commands: &[Vec<Bytes>]) -> Result<Vec<Frame>> {
+    #[doc(hidden)]
+    pub async fn execute(&self, commands: &[Vec<Bytes>]) -> Result<Vec<Frame>> {
         let commands = commands.iter().map(|words| Request::of_words(words, Kind::Write));
         let multi = std::iter::once(Request::read("MULTI"));
         let requests: Vec<Request> = multi.chain(commands).chain([Request::read("EXEC")]).collect();

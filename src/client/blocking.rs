@@ -34,8 +34,8 @@ use tokio::sync::oneshot;
 
 pub use super::Committed;
 use super::{Credentials, FromReply, Options, Reads, Request, Tls, ToArgs};
-use crate::base::RequestId;
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
+use quorate_base::RequestId;
 
 /// A thread that reads and writes the connections. It ends when this is dropped.
 struct Background {

@@ -19,9 +19,9 @@ use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::base::RequestId;
-use crate::client::error::{Error, Result};
-use crate::host::BoxFuture;
+use crate::error::{Error, Result};
+use quorate_base::RequestId;
+use quorate_host::BoxFuture;
 
 /// The state of one call, which may take several tries.
 struct Tries<'a> {
@@ -217,7 +217,7 @@ impl Client {
 
     /// Runs a request on a shared connection, or on one of its own if it may wait.
     pub(super) async fn run(&self, request: &Request) -> Result<Value> {
-        let span = tracing::debug_span!("quorate", command = request.name());
+        let span = tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = request.name());
         let _writes = self.note_writes([request]);
         match request.kind() {
             Kind::Read => self.read(request).instrument(span).await,
@@ -309,7 +309,7 @@ impl Client {
     pub(super) async fn send(&self, requests: &[&Request], is_write: bool) -> Result<Value> {
         let _writes = self.note_writes(requests.iter().copied().filter(|_| is_write));
         requests.iter().try_for_each(|request| request.check())?;
-        let span = tracing::debug_span!("quorate", command = requests.last().map(|last| last.name()));
+        let span = tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = requests.last().map(|last| last.name()));
         let tries = Tries::new(self, Instant::now(), is_write);
         self.send_alone(requests, tries).instrument(span).await
     }

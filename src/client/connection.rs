@@ -20,7 +20,7 @@ use self::silence::{Checks, hangs};
 use super::cache::Cache;
 use super::decode::Decoder;
 use super::{Credentials, Identity, Request, Value};
-use crate::host::{Network, Stream};
+use quorate_host::{Network, Stream};
 
 /// How to get to the cluster's nodes, and as whom.
 pub(super) struct Reach {
@@ -247,7 +247,7 @@ pub(super) mod tests {
     use std::net::SocketAddr;
 
     use super::*;
-    use crate::host::{BoxFuture, Listener};
+    use quorate_host::{BoxFuture, Listener};
 
     /// A network without nodes, or with one that sends these bytes to each new connection.
     struct Mock {

@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::each::each;
 use super::pops::{BlockingConnection, WAIT};
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::client::error::Result;
+use crate::error::Result;
 
 /// Entries that a consumer gets at once, unless [`Consumer::at_once`] says something else.
 const AT_ONCE: usize = 10;

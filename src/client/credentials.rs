@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 
 use super::{Client, Options};
-use crate::client::error::Result;
-use crate::host::Network;
+use crate::error::Result;
+use quorate_host::Network;
 
 /// A user of the cluster and its password, for [`Client::connect_as`]. Logs don't show the password.
 #[derive(Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl Client {
     /// To write, a user needs the right to `QUORATE ONCE`, which `+@connection` gives.
     ///
     /// # Errors
-    /// As [`Client::connect_with`]; [`Error::Invalid`](crate::client::Error::Invalid) also if the user or the password is wrong.
+    /// As [`Client::connect_with`]; [`Error::Invalid`](crate::Error::Invalid) also if the user or the password is wrong.
     pub async fn connect_as<A: ToString>(
         addresses: &[A],
         credentials: Credentials,

@@ -6,7 +6,7 @@ use std::io;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::Value;
-use crate::base::limits::FRAME_BYTES_MAX;
+use quorate_base::limits::FRAME_BYTES_MAX;
 
 /// Strings from this size on share the memory of the input. Smaller ones are copied, or each would keep a whole buffer in memory.
 const SHARED_BYTES: usize = 4 << 10;

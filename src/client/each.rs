@@ -5,7 +5,7 @@ use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
 
-use crate::host::BoxFuture;
+use quorate_host::BoxFuture;
 
 /// A call that returns its result together with the object that it was made on.
 type Call<S, T> = BoxFuture<'static, (S, T)>;

@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-use crate::base::error::{MOVED, NO_ROOM};
-use crate::base::{self, TxnId};
+use quorate_base::error::{MOVED, NO_ROOM};
+use quorate_base::{self as base, TxnId};
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 
@@ -96,7 +96,7 @@ impl Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::reply::error_of;
+    use crate::reply::error_of;
 
     #[test]
     fn the_servers_errors_arrive_as_the_released_variants() {

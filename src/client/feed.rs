@@ -16,7 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{Client, FromReply, Request, Value};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Which changes a feed gets, and how long it keeps them. By default it gets those of all keys in all databases, with the cluster's limits.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

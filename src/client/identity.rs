@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::decode::Decoder;
 use super::{Credentials, Request, Value};
-use crate::host::Stream;
+use quorate_host::Stream;
 
 /// Hexadecimal digits of a cluster's id. A node's `run_id` begins with them.
 const ID_DIGITS: usize = 32;

@@ -10,7 +10,7 @@ use serde::forward_to_deserialize_any;
 use serde_json::Value as Tree;
 
 use super::{Args, FromReply, ToArgs, Value};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 /// A value that is stored as JSON, in one string or in a document:
 ///

@@ -29,8 +29,8 @@ use super::Value;
 use super::connection::silence::answers;
 use super::connection::{Connection, Reach};
 use super::decode::Decoder;
-use crate::client::error::Error;
-use crate::host::{BoxFuture, Stream};
+use crate::error::Error;
+use quorate_host::{BoxFuture, Stream};
 
 /// Requests that may wait for replies of one node.
 const WAITING_MAX: usize = 64 << 10;

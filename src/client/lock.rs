@@ -10,8 +10,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tracing::Instrument;
 
 use super::{Client, Error, FromReply, Request};
-use crate::client::error::Result;
-use crate::host::random_u64;
+use crate::error::Result;
+use quorate_host::random_u64;
 
 const LEASE: Duration = Duration::from_secs(10);
 const LEASE_MIN: Duration = Duration::from_millis(10);
@@ -156,7 +156,7 @@ impl Holder {
         let first = request();
         first.check()?;
         let _writes = self.client.note_writes([&first]);
-        let span = tracing::debug_span!("quorate", command = "LOCK");
+        let span = tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = "LOCK");
         let waiting = self.client.wait_with(request).instrument(span);
         let reply = match until.and_then(|until| until.checked_add(self.client.inner.options.timeout)) {
             Some(deadline) => {

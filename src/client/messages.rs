@@ -10,8 +10,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::connection::Connection;
 use super::each::each;
 use super::{Client, Request, ToArgs, Value};
-use crate::base::MISSED_CHANNEL;
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
+use quorate_base::MISSED_CHANNEL;
 
 /// After so long without a message, the node is asked whether it is still there. If it doesn't answer in the same time, another one is
 /// used.

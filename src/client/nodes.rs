@@ -25,8 +25,8 @@ use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
 use super::{FromReply, Request};
-use crate::base::slot::SLOTS;
-use crate::client::error::Error;
+use crate::error::Error;
+use quorate_base::slot::SLOTS;
 
 /// Time for a node to tell who leads.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -292,7 +292,7 @@ impl Nodes {
         let (nodes, address) = (Arc::clone(self), Arc::clone(&place.address));
         quorate_host::spawn(async move {
             if let Err(e) = nodes.connect(&address, lane).await {
-                tracing::debug!("{address} can't be reached: {e}");
+                tracing::debug!(target: crate::LOG_TARGET, "{address} can't be reached: {e}");
             }
         });
     }

@@ -9,9 +9,9 @@ use tokio::time::Instant;
 
 use super::Request;
 use super::args::string;
-use crate::base::limits::SESSION_NUMBERS_MAX;
-use crate::base::{RequestId, SessionId};
-use crate::host::random_u64;
+use quorate_base::limits::SESSION_NUMBERS_MAX;
+use quorate_base::{RequestId, SessionId};
+use quorate_host::random_u64;
 
 /// How long the caller of a write can ask for an outcome that was unknown, if this client goes on writing.
 const ASKED_WITHIN: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::each::each;
 use super::{Client, FromReply, PAUSE, Request, ToArgs, Value};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 /// For how long a node is asked to wait. Then it is asked again, so that the client notices if it hangs.
 pub(super) const WAIT: Duration = Duration::from_secs(10);

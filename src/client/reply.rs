@@ -7,8 +7,8 @@ use std::str::FromStr;
 use bytes::Bytes;
 
 use super::Value;
-use crate::base::TxnId;
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
+use quorate_base::TxnId;
 
 /// What a reply can become: numbers, text, bytes, and collections of them. `Option` is `None` for what doesn't exist.
 ///

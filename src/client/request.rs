@@ -3,9 +3,9 @@
 use super::ToArgs;
 use super::args::{Args, header, string};
 use super::numbers::Stamp;
-use crate::base::limits::{BULK_BYTES_MAX, COMMAND_ARGS_MAX, COMMAND_BYTES_MAX};
-use crate::base::slot::slot_of_name;
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
+use quorate_base::limits::{BULK_BYTES_MAX, COMMAND_ARGS_MAX, COMMAND_BYTES_MAX};
+use quorate_base::slot::slot_of_name;
 
 /// What a command does, which decides how it is sent and whether it may be sent again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use super::{Client, Credentials, Options};
-use crate::client::error::{Error, Result};
-use crate::host::tls::Connector;
-pub use crate::host::tls::TlsFiles as Tls;
-use crate::host::{Network, Tcp};
+use crate::error::{Error, Result};
+use quorate_host::tls::Connector;
+pub use quorate_host::tls::TlsFiles as Tls;
+use quorate_host::{Network, Tcp};
 
 /// An address such as `rediss://ann:secret@db1:7001`.
 #[derive(Debug, PartialEq)]
-pub(crate) struct ParsedAddress {
+pub struct ParsedAddress {
     /// `host:port`.
     pub host: String,
     pub is_by_tls: bool,
@@ -36,7 +36,7 @@ fn credentials(text: &str) -> Option<Credentials> {
     Some(Credentials::new(decoded(user)?, decoded(password)?))
 }
 
-pub(crate) fn parse(address: &str) -> Result<ParsedAddress> {
+pub fn parse(address: &str) -> Result<ParsedAddress> {
     let (scheme, rest) = address.split_once("://").unwrap_or(("redis", address));
     let (user, host) = match rest.rsplit_once('@') {
         Some((user, host)) => (Some(user), host),

@@ -3,7 +3,7 @@
 use tracing::Instrument;
 
 use super::{Client, FromReply, Request};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Reads for [`Client::snapshot`]. It has a method for each command that reads keys.
 #[derive(Debug, Clone, Default)]
@@ -61,7 +61,7 @@ impl Client {
         let multi = Request::read("MULTI");
         // Together on a shared connection, so that no other request gets between them.
         let exec = Request::read("EXEC").after([&multi].into_iter().chain(&reads.requests));
-        let span = tracing::debug_span!("quorate", command = "snapshot");
+        let span = tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = "snapshot");
         let reply = self
             .ask(&exec, 1 + reads.requests.len(), false)
             .instrument(span)

@@ -15,7 +15,7 @@ use super::numbers::Numbered;
 use super::reply::error_of;
 use super::request::Kind;
 use super::{Client, FromReply, PAUSE, Request, Value};
-use crate::client::error::{Error, Result};
+use crate::error::{Error, Result};
 
 /// Reads keys and buffers writes during one run of a [`Client::transaction`].
 ///
@@ -206,7 +206,7 @@ impl Transaction {
 
 /// Covers all runs of a transaction.
 fn span() -> tracing::Span {
-    tracing::debug_span!("quorate", command = "transaction")
+    tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = "transaction")
 }
 
 /// The outcome of a commit.

@@ -9,7 +9,7 @@ use tokio::sync::watch;
 
 use super::target::Target;
 use crate::base::Millis;
-use crate::client::error::Error;
+use crate::client::Error;
 use crate::host::{Clock, system_clock};
 
 /// Lines of [`LeftOut`] that are kept.

@@ -10,8 +10,7 @@ use super::pieces::Pieces;
 use super::rdb::Entry;
 use super::target::{command, refusal};
 use crate::base::Millis;
-use crate::client::error::Error;
-use crate::client::{Client, Frame, Request};
+use crate::client::{Client, Error, Frame, Request};
 use crate::host::blocking;
 
 /// Keys of one slot that follow each other. Backups have their keys in the order of slots.

@@ -18,8 +18,7 @@ use super::mark::{self, Mark};
 use super::source::{Old, Source};
 use super::target::{bytes, command, no_such_database};
 use crate::base::Millis;
-use crate::client::Frame;
-use crate::client::error::Error;
+use crate::client::{Error, Frame};
 use crate::machine::version_within;
 
 /// How often a standby asks for its source's version. That stops the source's writes for some milliseconds.

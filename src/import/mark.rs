@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::lineage::Lineage;
 use super::target::Target;
 use crate::base::Millis;
-use crate::client::error::{Error, Result};
+use crate::client::Error;
 
 /// The key's name, in database 0.
 pub(crate) const NAME: &str = "quorate:import";
@@ -115,7 +115,7 @@ impl Mark {
     }
 
     /// The mark in the cluster, if an import isn't complete.
-    pub(crate) async fn read(target: &Target) -> Result<Option<Mark>> {
+    pub(crate) async fn read(target: &Target) -> Result<Option<Mark>, Error> {
         let found: Option<Bytes> = target.client(0).await?.get(NAME).await?;
         let parsed = found.map(|text| serde_json::from_slice(&text)).transpose();
         parsed.map_err(|e| {
@@ -125,7 +125,7 @@ impl Mark {
         })
     }
 
-    pub(crate) async fn write(&self, target: &Target) -> Result<()> {
+    pub(crate) async fn write(&self, target: &Target) -> Result<(), Error> {
         target.client(0).await?.set(NAME, self.text()).await
     }
 }

@@ -8,8 +8,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::client::error::{Error, Result};
-use crate::client::{Client, Frame};
+use crate::client::{Client, Error, Frame};
 
 /// Tries of a transaction that was rolled back, which happens when a leader changes, and the pause between them.
 const TRIES: usize = 20;
@@ -45,12 +44,12 @@ impl Target {
     }
 
     /// A client of a database, by the next node in turn.
-    pub(super) async fn client(&self, database: u16) -> Result<Client> {
+    pub(super) async fn client(&self, database: u16) -> Result<Client, Error> {
         self.one_of(self.nodes.len(), database).await
     }
 
     /// As [`Target::client`], for one of many batches that are written at the same time.
-    pub(super) async fn writer(&self, database: u16) -> Result<Client> {
+    pub(super) async fn writer(&self, database: u16) -> Result<Client, Error> {
         self.one_of(self.writers(database), database).await
     }
 
@@ -66,7 +65,7 @@ impl Target {
         usual.max(WRITERS)
     }
 
-    async fn one_of(&self, clients: usize, database: u16) -> Result<Client> {
+    async fn one_of(&self, clients: usize, database: u16) -> Result<Client, Error> {
         if self.nodes.is_empty() {
             return Err(Error::Invalid("the import has no node to write to".into()));
         }
@@ -84,7 +83,7 @@ impl Target {
     }
 
     /// Executes commands as one transaction in a database, and returns a reply for each.
-    pub(super) async fn execute(&self, database: u16, commands: &[Vec<Bytes>]) -> Result<Vec<Frame>> {
+    pub(super) async fn execute(&self, database: u16, commands: &[Vec<Bytes>]) -> Result<Vec<Frame>, Error> {
         let mut tries = 0;
         loop {
             tries += 1;
@@ -96,7 +95,7 @@ impl Target {
     }
 
     /// The number of keys in a database.
-    pub(super) async fn size(&self, database: u16) -> Result<u64> {
+    pub(super) async fn size(&self, database: u16) -> Result<u64, Error> {
         let reply = self.client(database).await?.command(&["DBSIZE"], false).await?;
         Ok(number(&reply)
             .and_then(|size| u64::try_from(size).ok())

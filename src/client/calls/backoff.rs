@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::host::random_u64;
+use quorate_host::random_u64;
 
 /// Conflicts after which a transaction waits for its turn: those of one client that have failed so often run one after another.
 const TURN_AFTER: u32 = 3;
@@ -16,7 +16,7 @@ const STALLED: Duration = Duration::from_secs(1);
 
 /// The turn, which those who wait get in their order.
 #[derive(Default)]
-pub(in crate::client) struct Turn {
+pub(crate) struct Turn {
     lock: Mutex<()>,
     /// Counts the tries of those who had it.
     tries: AtomicU64,
@@ -39,7 +39,7 @@ impl Turn {
 }
 
 /// The pauses of one transaction or script. It keeps its turn until this is dropped.
-pub(in crate::client) struct Backoff<'a> {
+pub(crate) struct Backoff<'a> {
     turn: &'a Turn,
     held: Option<MutexGuard<'a, ()>>,
 }

@@ -10,10 +10,10 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep};
 
-use crate::client::connection::Connection;
-use crate::client::error::{Error, Result};
-use crate::client::{Client, FromReply, LockGuard, Options, Request, Value};
-use crate::host::{BoxFuture, Listener, Network, Stream};
+use crate::connection::Connection;
+use crate::error::{Error, Result};
+use crate::{Client, FromReply, LockGuard, Options, Request, Value};
+use quorate_host::{BoxFuture, Listener, Network, Stream};
 
 /// The reply of the node with this address to a request; `None` if it gives none.
 type Play = fn(&str, &str) -> Option<&'static str>;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::client::error::Result;
-use crate::client::{Client, FromReply, Reads, Request, ToArgs, Transaction, blocking};
+use crate::error::Result;
+use crate::{Client, FromReply, Reads, Request, ToArgs, Transaction, blocking};
 
 pub(super) const NAMES: &[(&str, &str, bool)] = &[
     ("read", "GET", true),
@@ -94,7 +94,7 @@ impl Client {
     /// Adds `by` to the integer that a key holds and returns the sum. A key that doesn't exist counts as 0.
     ///
     /// # Errors
-    /// [`Error::Invalid`](crate::client::Error::Invalid) if the key holds no integer, or the sum overflows an `i64`.
+    /// [`Error::Invalid`](crate::Error::Invalid) if the key holds no integer, or the sum overflows an `i64`.
     pub async fn incr_by(&self, key: impl AsRef<[u8]>, by: i64) -> Result<i64> {
         self.call(Request::write("INCRBY").key(key.as_ref()).arg(by))
             .await

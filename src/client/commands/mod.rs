@@ -12,17 +12,17 @@ macro_rules! commands {
         )* }
 
         /// Commands on keys, as part of a transaction.
-        impl crate::client::Transaction {
+        impl crate::Transaction {
             $(commands! { @transaction $kind [$(#[$doc])*] $name [$($reply)?] ($($arg),*) [$out] [$word $($chain)*] })*
         }
 
         /// Commands on keys, as part of a transaction.
-        impl crate::client::blocking::Transaction {
+        impl crate::blocking::Transaction {
             $(commands! { @blocking $kind [$(#[$doc])*] $name [$($reply)?] ($($arg),*) [$out] [$word $($chain)*] })*
         }
 
         /// Commands that read keys.
-        impl crate::client::Reads {
+        impl crate::Reads {
             $(commands! { @reads $kind [$(#[$doc])*] $name ($($arg),*) [$word $($chain)*] })*
         }
     };
@@ -31,24 +31,24 @@ macro_rules! commands {
         $(#[$doc:meta])*
         $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* } $([$mark:ident])?
     )*) => {
-        impl crate::client::Client {
+        impl crate::Client {
             $(
                 $(#[$doc])*
-                pub fn $name $(<$reply: crate::client::FromReply>)? (
-                    &self, $($arg: impl crate::client::ToArgs),*
-                ) -> impl Future<Output = crate::client::error::Result<$out>> + Send {
-                    self.call(crate::client::Request::$kind($word) $($chain)*)
+                pub fn $name $(<$reply: crate::FromReply>)? (
+                    &self, $($arg: impl crate::ToArgs),*
+                ) -> impl Future<Output = crate::error::Result<$out>> + Send {
+                    self.call(crate::Request::$kind($word) $($chain)*)
                 }
             )*
         }
 
-        impl crate::client::blocking::Client {
+        impl crate::blocking::Client {
             $(
                 $(#[$doc])*
-                pub fn $name $(<$reply: crate::client::FromReply>)? (
-                    &self, $($arg: impl crate::client::ToArgs),*
-                ) -> crate::client::error::Result<$out> {
-                    self.call(crate::client::Request::$kind($word) $($chain)*)
+                pub fn $name $(<$reply: crate::FromReply>)? (
+                    &self, $($arg: impl crate::ToArgs),*
+                ) -> crate::error::Result<$out> {
+                    self.call(crate::Request::$kind($word) $($chain)*)
                 }
             )*
         }
@@ -62,18 +62,18 @@ macro_rules! commands {
 
     (@transaction read [$(#[$doc:meta])*] $name:ident [$($reply:ident)?] ($($arg:ident),*) [$out:ty] [$word:literal $($chain:tt)*]) => {
         $(#[$doc])*
-        pub fn $name $(<$reply: crate::client::FromReply>)? (
-            &mut self, $($arg: impl crate::client::ToArgs),*
-        ) -> impl Future<Output = crate::client::error::Result<$out>> + Send {
-            self.read(crate::client::Request::read($word) $($chain)*)
+        pub fn $name $(<$reply: crate::FromReply>)? (
+            &mut self, $($arg: impl crate::ToArgs),*
+        ) -> impl Future<Output = crate::error::Result<$out>> + Send {
+            self.read(crate::Request::read($word) $($chain)*)
         }
     };
     (@transaction write [$(#[$doc:meta])*] $name:ident [$($reply:ident)?] ($($arg:ident),*) [$out:ty] [$word:literal $($chain:tt)*]) => {
         $(#[$doc])*
         ///
         /// Happens when the transaction commits; there is no reply.
-        pub fn $name(&mut self, $($arg: impl crate::client::ToArgs),*) {
-            self.write(crate::client::Request::write($word) $($chain)*);
+        pub fn $name(&mut self, $($arg: impl crate::ToArgs),*) {
+            self.write(crate::Request::write($word) $($chain)*);
         }
     };
     // A transaction can't wait for data.
@@ -81,10 +81,10 @@ macro_rules! commands {
 
     (@blocking read [$(#[$doc:meta])*] $name:ident [$($reply:ident)?] ($($arg:ident),*) [$out:ty] [$word:literal $($chain:tt)*]) => {
         $(#[$doc])*
-        pub fn $name $(<$reply: crate::client::FromReply>)? (
-            &mut self, $($arg: impl crate::client::ToArgs),*
-        ) -> crate::client::error::Result<$out> {
-            self.read(crate::client::Request::read($word) $($chain)*)
+        pub fn $name $(<$reply: crate::FromReply>)? (
+            &mut self, $($arg: impl crate::ToArgs),*
+        ) -> crate::error::Result<$out> {
+            self.read(crate::Request::read($word) $($chain)*)
         }
     };
     (@blocking $($rest:tt)*) => {
@@ -93,8 +93,8 @@ macro_rules! commands {
 
     (@reads read [$(#[$doc:meta])*] $name:ident ($($arg:ident),*) [$word:literal $($chain:tt)*]) => {
         $(#[$doc])*
-        pub fn $name(self, $($arg: impl crate::client::ToArgs),*) -> crate::client::Reads {
-            self.read(crate::client::Request::read($word) $($chain)*)
+        pub fn $name(self, $($arg: impl crate::ToArgs),*) -> crate::Reads {
+            self.read(crate::Request::read($word) $($chain)*)
         }
     };
     (@reads $kind:ident $($rest:tt)*) => {};

@@ -7,16 +7,16 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::client::calls::is_cut_off;
-use crate::client::error::Result;
-use crate::client::{Client, Value};
+use crate::calls::is_cut_off;
+use crate::error::Result;
+use crate::{Client, Value};
 
 /// Idle connections that are kept for later calls.
 const IDLE_MAX: usize = 64;
 
 impl Client {
     /// Takes an idle connection, or opens one: it tries all addresses in turn until one answers or the deadline passes.
-    pub(in crate::client) async fn open(&self, deadline: Instant) -> Result<Connection> {
+    pub(crate) async fn open(&self, deadline: Instant) -> Result<Connection> {
         if let Some(connection) = self.take_idle() {
             return Ok(connection);
         }
@@ -30,7 +30,7 @@ impl Client {
     }
 
     /// As [`Client::open`], for work that may go on at any node. Finds out which others there are, if no call has done so.
-    pub(in crate::client) async fn open_any(&self, deadline: Instant) -> Result<Connection> {
+    pub(crate) async fn open_any(&self, deadline: Instant) -> Result<Connection> {
         self.nodes().look_once();
         self.open(deadline).await
     }
@@ -49,7 +49,7 @@ impl Client {
     }
 
     /// Returns a connection to the pool. One with unread replies is closed.
-    pub(in crate::client) fn give_back(&self, connection: Connection) {
+    pub(crate) fn give_back(&self, connection: Connection) {
         if !connection.is_clean() {
             return;
         }
@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// As [`Client::give_back`], unless the last reply says that another node would do better.
-    pub(in crate::client) fn give_back_after(&self, connection: Connection, reply: &Value) {
+    pub(crate) fn give_back_after(&self, connection: Connection, reply: &Value) {
         if is_cut_off(reply) {
             self.fail_over(&connection);
         } else {
@@ -75,7 +75,7 @@ impl Client {
     }
 
     /// Leaves the node of a connection that has broken, or whose node is cut off from the others, and closes the idle connections to it.
-    pub(in crate::client) fn fail_over(&self, from: &Connection) {
+    pub(crate) fn fail_over(&self, from: &Connection) {
         if let Some(address) = from.address() {
             self.leave(address);
         }

@@ -19,7 +19,7 @@ const QUIET: Duration = Duration::from_secs(2);
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
 /// Whether a node answers anything at all.
-pub(in crate::client) async fn answers(reach: Arc<Reach>, address: Arc<str>) -> bool {
+pub(crate) async fn answers(reach: Arc<Reach>, address: Arc<str>) -> bool {
     let asking = async {
         let mut stream = reach.network.connect(&address).await?;
         stream.write_all(b"PING\r\n").await?;
@@ -37,7 +37,7 @@ struct Check {
 
 /// The checks of each address. All who wait for a node share them, so it is asked no more often for thousands than for one.
 #[derive(Default)]
-pub(in crate::client) struct Checks(Mutex<BTreeMap<Arc<str>, Check>>);
+pub(crate) struct Checks(Mutex<BTreeMap<Arc<str>, Check>>);
 
 impl Checks {
     fn with<T>(&self, address: &Arc<str>, change: impl FnOnce(&mut Check) -> T) -> T {
@@ -46,7 +46,7 @@ impl Checks {
 }
 
 /// Returns when the node doesn't answer any more.
-pub(in crate::client) async fn hangs(reach: &Arc<Reach>, address: &Arc<str>) {
+pub(crate) async fn hangs(reach: &Arc<Reach>, address: &Arc<str>) {
     let since = Instant::now();
     sleep(QUIET).await;
     while reach.checks.with(address, |check| check.failed < Some(since)) {

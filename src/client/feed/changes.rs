@@ -9,8 +9,8 @@ use serde::de::{self, MapAccess, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::client::Entry;
-use crate::client::error::{Error, Result};
+use crate::Entry;
+use crate::error::{Error, Result};
 
 /// The fields of an entry.
 pub(super) type EntryFields = BTreeMap<String, Bytes>;
@@ -45,7 +45,7 @@ pub struct Change {
 
 impl Change {
     /// The words of the command that repeats the change in the database [`Change::db`], as
-    /// [`Client::command`](crate::client::Client::command) takes them.
+    /// [`Client::command`](crate::Client::command) takes them.
     pub fn command(&self) -> Vec<Bytes> {
         let op = self.op.split(' ').map(|word| Bytes::from(word.to_owned()));
         op.chain(self.key.iter().chain(&self.args).cloned()).collect()
@@ -155,7 +155,7 @@ impl FeedItem {
     }
 }
 
-/// Parses the entries that a [`Consumer`](crate::client::Consumer) gets from a feed, and joins the parts of oversized transactions.
+/// Parses the entries that a [`Consumer`](crate::Consumer) gets from a feed, and joins the parts of oversized transactions.
 ///
 /// A group hands each entry to any of its consumers. So one with several consumers keeps neither the feed's order nor the parts of a
 /// transaction together.

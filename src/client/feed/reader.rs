@@ -9,10 +9,10 @@ use futures_core::Stream;
 use tokio::time::sleep;
 
 use super::changes::{EntryFields, FeedItem, FeedParser, follows, numbers, part_of};
-use crate::client::each::each;
-use crate::client::error::{Error, Result};
-use crate::client::pops::{BlockingConnection, WAIT};
-use crate::client::{Client, FromReply, PAUSE, Request, Value};
+use crate::each::each;
+use crate::error::{Error, Result};
+use crate::pops::{BlockingConnection, WAIT};
+use crate::{Client, FromReply, PAUSE, Request, Value};
 
 /// Entries that a reader gets at once, unless [`Feed::at_once`] says something else. Each may have a MiB.
 const AT_ONCE: usize = 32;

@@ -5,9 +5,9 @@ use bytes::Bytes;
 use super::changes::{Cause, FeedItem};
 use super::reader::{Cursor, FeedStart};
 use super::{FeedInfo, FeedOptions, FeedState};
-use crate::client::error::Result;
-use crate::client::request::Kind;
-use crate::client::{FromReply, Request, Value};
+use crate::error::Result;
+use crate::request::Kind;
+use crate::{FromReply, Request, Value};
 
 fn text(text: &str) -> Value {
     Value::Text(Bytes::from(text.to_owned()))

@@ -1,8 +1,8 @@
 use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::*;
-use crate::client::Request;
-use crate::client::connection::tests::reach;
+use crate::Request;
+use crate::connection::tests::reach;
 
 /// A link, and the other end of its connection.
 fn linked() -> (Link, DuplexStream) {

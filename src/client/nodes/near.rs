@@ -11,8 +11,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Lane, NOWHERE, Nodes, is_turn};
-use crate::base::slot::SLOTS;
-use crate::client::Request;
+use crate::Request;
+use quorate_base::slot::SLOTS;
 
 /// Pause between two measurements, in milliseconds.
 const MEASURE_EVERY: u64 = 1_000;

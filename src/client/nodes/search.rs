@@ -12,14 +12,14 @@ use std::task::Poll;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Nodes;
-use crate::client::connection::CONNECTING;
-use crate::client::error::{Error, Result};
-use crate::client::{Identity, PAUSE};
+use crate::connection::CONNECTING;
+use crate::error::{Error, Result};
+use crate::{Identity, PAUSE};
 
 impl Nodes {
     /// Tries `open` on all addresses, from the one with the index `first` on, until it succeeds or the deadline passes. Returns the index,
     /// too.
-    pub(in crate::client) async fn search<T, F: Future<Output = io::Result<T>>>(
+    pub(crate) async fn search<T, F: Future<Output = io::Result<T>>>(
         &self,
         first: usize,
         deadline: Instant,
@@ -55,7 +55,7 @@ impl Nodes {
             if Instant::now() + PAUSE >= deadline {
                 let error = self.nobody();
                 if error.to_string().contains(Identity::FOREIGN) && self.reach.identity.give_up() {
-                    tracing::warn!("{error}. Further requests go to the cluster at the given addresses");
+                    tracing::warn!(target: crate::LOG_TARGET, "{error}. Further requests go to the cluster at the given addresses");
                     self.failures.lock().clear();
                 }
                 return Err(error);

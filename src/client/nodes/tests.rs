@@ -1,7 +1,7 @@
 use super::*;
-use crate::client::Value;
-use crate::client::connection::tests::reach;
-use crate::host::Stream;
+use crate::Value;
+use crate::connection::tests::reach;
+use quorate_host::Stream;
 
 fn nodes(addresses: &[&str]) -> Nodes {
     let addresses: Vec<String> = addresses.iter().map(|address| (*address).to_owned()).collect();

@@ -73,8 +73,9 @@
 //! Each call is a `tracing` span of level debug with the command's name; for those without one it is `transaction`, `snapshot` or
 //! `command`. Keys and values are never logged.
 
+#![warn(unreachable_pub)]
+
 mod args;
-#[cfg(feature = "server")]
 mod atomic;
 pub mod blocking;
 mod cache;
@@ -85,7 +86,7 @@ mod consumer;
 mod credentials;
 mod decode;
 mod each;
-pub(crate) mod error;
+mod error;
 mod feed;
 mod identity;
 #[cfg(feature = "json")]
@@ -110,8 +111,6 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::Instant;
 
-use crate::base::RequestId;
-use crate::host::Network;
 pub use args::{Args, ToArgs};
 use calls::backoff::Turn;
 #[doc(hidden)]
@@ -136,12 +135,14 @@ pub use messages::{Heard, Messages};
 use nodes::Nodes;
 use numbers::{Numbered, Numbers};
 pub use pops::{Popped, Pops};
+use quorate_base::RequestId;
+use quorate_host::Network;
 pub use reply::FromReply;
 use request::Kind;
 pub use request::Request;
 pub use secured::Tls;
-#[cfg(feature = "server")]
-pub(crate) use secured::parse as parse_address;
+#[doc(hidden)]
+pub use secured::{ParsedAddress, parse as parse_address};
 pub use snapshot::Reads;
 pub use transaction::{Committed, Transaction};
 pub use value::Value;
@@ -166,6 +167,9 @@ impl Default for Options {
         }
     }
 }
+
+/// Programs know this crate as a module of `quorate`, and filter their logs by that name.
+const LOG_TARGET: &str = "quorate::client";
 
 /// Delay before a retry.
 const PAUSE: Duration = Duration::from_millis(50);
