@@ -33,6 +33,8 @@ pub mod mutant;
 #[cfg(feature = "server")]
 pub mod names;
 #[cfg(feature = "server")]
+pub mod protection;
+#[cfg(feature = "server")]
 pub mod reply;
 #[cfg(feature = "server")]
 pub mod resp;

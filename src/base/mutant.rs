@@ -357,6 +357,16 @@ mutants! {
     /// Elements return although their reply was sent.
     LoansNeverConfirmed "loans-never-confirmed" "P24" Loans;
 
+    // ── Eviction
+    /// A held lock is evicted like any other key.
+    LocksEvicted "locks-evicted" "P25" Evictions;
+    /// Eviction ignores a new prefix until its keys are counted.
+    ProtectedOnlyOnceCounted "protected-only-once-counted" "P25" Evictions;
+    /// A key that is written during a count is counted twice, so that evictable keys seem to be gone.
+    WritesCountedTwice "writes-counted-twice" "P25" Evictions;
+    /// `FLUSHDB` removes reserved keys.
+    ReservedKeysFlushed "reserved-keys-flushed" "P25" Evictions;
+
     // ── Large replies
     /// A write runs although its reply is too large to be sent.
     LargeReplyUnchecked "large-reply-unchecked" "P13" Replies;

@@ -17,6 +17,7 @@ use quorate_base::events::Events;
 use quorate_base::memory::Policy;
 use quorate_config::Reads;
 pub use quorate_config::{Setting, SettingValue};
+use quorate_machine::Eviction;
 use quorate_machine::settings::StoredSettings;
 use quorate_raft::LeaseScope;
 
@@ -186,6 +187,21 @@ impl Settings {
     #[must_use]
     pub fn maxmemory_policy(&self) -> Policy {
         Policy::from_code(self.get(Setting::MaxMemoryPolicy))
+    }
+
+    /// The policy, with the keys that it spares.
+    #[must_use]
+    pub fn eviction(&self) -> Eviction {
+        // Under one lock, since a single `CONFIG SET` may both start eviction and protect keys from it.
+        let sources = self.sources.lock();
+        let text = sources
+            .find(Setting::NeverEvict)
+            .and_then(|(value, _)| value.text.as_deref());
+        let protection = text
+            .unwrap_or_default()
+            .parse()
+            .expect("values are checked when they are read");
+        Eviction::new(self.maxmemory_policy(), protection)
     }
 
     /// Which replicas of this node ask for read leases.

@@ -153,6 +153,9 @@ async fn empty(databases: &[u16], job: &Job<'_>) -> Result<(), Failed> {
     }
     let client = job.target.client(0).await?;
     client.command(&["FLUSHALL"], true).await?;
+    for &database in databases.iter().chain(&[0]) {
+        job.target.delete_reserved(database).await?;
+    }
     client.command(&["FUNCTION", "FLUSH"], false).await?;
     Ok(())
 }

@@ -56,6 +56,7 @@ async fn make_room(job: &Job<'_>, databases: &[u16]) -> Result<(), Failed> {
             Existing::Replace => {
                 let client = job.target.client(database).await?;
                 client.command(&["FLUSHDB"], true).await?;
+                job.target.delete_reserved(database).await?;
             }
             Existing::Keep => {}
         }

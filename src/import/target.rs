@@ -8,7 +8,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::client::{Client, Error, Frame};
+use crate::base::protection::RESERVED_PREFIX;
+use crate::client::{Client, Error, Frame, Request};
 
 /// Tries of a transaction that was rolled back, which happens when a leader changes, and the pause between them.
 const TRIES: usize = 20;
@@ -92,6 +93,18 @@ impl Target {
                 outcome => return outcome,
             }
         }
+    }
+
+    /// Deletes the keys of a database that a flush spares. They describe the old data, as the position of a relay does.
+    pub(super) async fn delete_reserved(&self, database: u16) -> Result<(), Error> {
+        let client = self.client(database).await?;
+        let keys: Vec<Bytes> = client
+            .call(Request::read("KEYS").arg(format!("{RESERVED_PREFIX}*")))
+            .await?;
+        for some in keys.chunks(1000) {
+            client.command(&[&["DEL".into()], some].concat(), true).await?;
+        }
+        Ok(())
     }
 
     /// The number of keys in a database.

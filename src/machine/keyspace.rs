@@ -2,19 +2,22 @@
 //! the first write to a slot after that copies one page of some dozens of keys.
 //!
 //! Submodules: `object` has a key's value, expiry and cost; `database` the keys of one database; `slots`, `page` and `slot_counts` the keys
-//! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks. The others differ between
-//! replicas: `access` records uses of keys for eviction, `sampling` finds candidates for it, `interest` and `tracked` writes that this node wants to hear of, `tally` counts
-//! for `INFO`, and `absent` has the absent keys that clients watch.
+//! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks; `reserved` keys that
+//! outlast a flush. The others differ between replicas: `access` records uses of keys for eviction, `evictable` counts and `sampling` finds
+//! candidates for it, `interest` and `tracked` writes that this node wants to hear of, `tally` counts for `INFO`, and `absent` has the
+//! absent keys that clients watch.
 
 pub(crate) mod absent;
 pub mod access;
 pub mod arriving;
 mod chores;
 pub mod database;
+pub(crate) mod evictable;
 pub mod grants;
 pub mod interest;
 pub mod object;
 mod page;
+mod reserved;
 mod reuse;
 pub(crate) mod sampling;
 mod slot_counts;
@@ -88,7 +91,7 @@ pub struct Garbage(
 impl Garbage {
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty() && self.1.is_empty() && self.3.is_empty()
+        self.0.is_empty() && self.1.is_empty() && self.2.is_empty() && self.3.is_empty()
     }
 
     pub(crate) fn add_replies(&mut self, replies: impl Iterator<Item = Arc<crate::Response>>) {
@@ -112,7 +115,8 @@ impl Garbage {
         self.1.extend(slots.into_iter().flatten());
     }
 
-    fn add_database(&mut self, database: Database) {
+    fn add_database(&mut self, mut database: Database) {
+        database.census.drop_index(self);
         self.add_slots(database.slots);
         self.2
             .extend([database.expiries, database.field_expiries, database.chores]);
@@ -312,6 +316,7 @@ impl Keyspace {
         if arrangement.is_unchanged() {
             return;
         }
+        self.remove_reserved(arrangement);
         let feeds = self.capture_arrangement(arrangement);
         let mut before = std::mem::take(&mut self.others);
         before.insert(0, std::mem::take(&mut self.first));
@@ -371,13 +376,6 @@ impl Keyspace {
             .databases()
             .filter_map(|(_, database)| database.field_expiries.get_min());
         first.any(|(at, _)| *at <= now)
-    }
-
-    /// Whether any key has an expiry.
-    #[must_use]
-    pub fn has_expiries(&self) -> bool {
-        self.databases()
-            .any(|(_, database)| !database.expiries.is_empty())
     }
 
     /// The keys that expire at or before `now`, earliest first.

@@ -61,6 +61,7 @@ pub use functions::dump::{dumped_codes, too_much};
 pub use functions::{Function, FunctionChange, FunctionFlag, Libraries, Library, RestorePolicy};
 pub use items::are_long;
 pub use keyspace::access::{Access, Counted, Use};
+pub use keyspace::evictable::{Amount, Eviction};
 pub use keyspace::grants::version_within;
 pub use keyspace::interest::WriteWatch;
 pub use keyspace::sampling::{Candidate, Walk};
@@ -192,10 +193,10 @@ impl Machine {
         }
     }
 
-    /// Records when keys were last used. `None` for a coordinator.
-    pub fn access(&mut self) -> Option<&mut Access> {
+    /// For changes of what isn't replicated. `None` for a coordinator.
+    pub fn as_shard_mut(&mut self) -> Option<&mut Shard> {
         match self {
-            Machine::Shard(shard) => Some(shard.access()),
+            Machine::Shard(shard) => Some(shard),
             Machine::Coordinator(_) => None,
         }
     }

@@ -127,6 +127,9 @@ impl Rules {
     pub const LOANS: Rules = Rules::RELEASE_0_3;
     /// The native form of values, the feed of standbys, and their commands. Of the same release as [`Rules::RELEASE_0_3`].
     pub const STANDBYS: Rules = Rules::RELEASE_0_3;
+    /// All nodes know the setting `never-evict`, and reserved keys are not flushed or swapped. Of the same release as
+    /// [`Rules::RELEASE_0_3`].
+    pub const PROTECTED_KEYS: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -41,7 +41,7 @@ use super::{Raft, failover};
 use quorate_base::limits::GROUP_QUEUE_MAX;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_host::BoxFuture;
-use quorate_machine::{Access, Machine, Request, Response, WriteWatch};
+use quorate_machine::{Machine, Request, Response, Shard, WriteWatch};
 use quorate_storage::{GroupLog, Journal, Snapshots};
 
 /// Why a group didn't answer a request.
@@ -312,9 +312,9 @@ impl Group {
         self.inner.shared.with(|state| look(&state.machine))
     }
 
-    /// Changes how the uses of keys are recorded. They aren't part of the replicated state. `None` for a coordinator.
-    pub fn access<T>(&self, change: impl FnOnce(&mut Access) -> T) -> Option<T> {
-        self.inner.shared.with(|state| state.machine.access().map(change))
+    /// Changes what a shard keeps for eviction, which isn't part of the replicated state. `None` for a coordinator.
+    pub fn tend<T>(&self, tend: impl FnOnce(&mut Shard) -> T) -> Option<T> {
+        self.inner.shared.with(|it| it.machine.as_shard_mut().map(tend))
     }
 
     /// Changes which writes this node wants to hear of, and looks at the state under the same lock. `None` for a coordinator.

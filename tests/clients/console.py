@@ -12,6 +12,7 @@ import os
 import pathlib
 import re
 import socket
+import re
 import sys
 import tempfile
 import traceback
@@ -87,6 +88,13 @@ def survivable_failures_and_stuck_transactions_are_shown(page):
     for survives, words in ((2, "2 failures"), (0, "no failure"), (None, "unknown")):
         tile, stuck = page.browser.run(shown, {"survives": survives}, [3, 4000])
         assert words in tile and "t4000" in stuck and "t3" not in stuck, (tile, stuck)
+
+
+def protected_and_evictable_memory_are_shown(page):
+    client = redis.Redis(port=page.nodes.ports[0])
+    client.config_set("maxmemory-policy", "allkeys-lru", "never-evict", "job:*")
+    client.mset({"job:1": "x" * (1 << 20), "page:1": "x" * (2 << 20)})
+    wait_until("both are shown", lambda: re.search(r"1\S* MiB\s+and 2\S* MiB evictable", page.browser.text("#protected")), 30)
 
 
 def names_of_keys_stay_text(page):
@@ -190,6 +198,7 @@ TESTS = [
     a_healthy_cluster_is_shown_with_all_nodes_and_groups,
     charts_have_axes_and_the_load_of_other_nodes,
     survivable_failures_and_stuck_transactions_are_shown,
+    protected_and_evictable_memory_are_shown,
     names_of_keys_stay_text,
     the_page_fits_a_phone_and_the_dark,
     all_parts_can_be_reached_by_keyboard,

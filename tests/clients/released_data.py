@@ -37,15 +37,16 @@ def check(nodes):
 def has_new_policies_after_the_upgrade(nodes):
     """Until an upgrade is final, a node may go back to a release that doesn't know them."""
     client = redis.Redis(port=nodes.ports[0])
-    try:
-        client.config_set("maxmemory-policy", "allkeys-s3fifo")
-    except redis.ResponseError as error:
-        assert "quorate upgrade --finalize" in str(error), error
-    else:
-        raise AssertionError("a new policy was accepted before the upgrade was final")
+    for setting in ("maxmemory-policy", "allkeys-s3fifo"), ("never-evict", "1"):
+        try:
+            client.config_set(*setting)
+        except redis.ResponseError as error:
+            assert "quorate upgrade --finalize" in str(error), error
+        else:
+            raise AssertionError(f"{setting} was accepted before the upgrade was final")
     assert client.config_set("maxmemory-policy", "allkeys-lru")
     client.execute_command("QUORATE", "UPGRADE", "FINALIZE")
-    assert client.config_set("maxmemory-policy", "allkeys-s3fifo")
+    assert client.config_set("maxmemory-policy", "allkeys-s3fifo", "never-evict", "1")
 
 
 def refuses_new_commands_alone(nodes):

@@ -11,16 +11,16 @@ use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
 
-const LIMIT: u64 = 4 << 20;
+pub(super) const LIMIT: u64 = 4 << 20;
 /// What may be under way beyond the limit: one entry a shard.
 const SLACK: u64 = 1 << 20;
 /// A value's bytes; a key costs about 1.1 KiB with it, so some 3,700 fit.
-const VALUE: usize = 1 << 10;
-const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+pub(super) const VALUE: usize = 1 << 10;
+pub(super) const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 /// Until a leader is there again.
-const TIMEOUT: Duration = Duration::from_secs(20);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 
-fn start(policy: &str) -> Nodes {
+pub(super) fn start(policy: &str) -> Nodes {
     let limits = format!("maxmemory = {LIMIT}\nmaxmemory_policy = \"{policy}\"");
     Nodes::start(|config| config.replace("# maxmemory = 0", &limits))
 }
@@ -29,15 +29,15 @@ fn error(text: &str) -> Reply {
     Reply::Error(text.into())
 }
 
-fn memory(nodes: &Nodes, node: u64) -> Value {
+pub(super) fn memory(nodes: &Nodes, node: u64) -> Value {
     nodes.status(node).expect("the node tells its status")["memory"].clone()
 }
 
-fn number(value: &Value, field: &str) -> u64 {
+pub(super) fn number(value: &Value, field: &str) -> u64 {
     value[field].as_u64().expect("a number")
 }
 
-fn fill(client: &mut Client, name: &str, keys: std::ops::Range<usize>) -> Vec<Reply> {
+pub(super) fn fill(client: &mut Client, name: &str, keys: std::ops::Range<usize>) -> Vec<Reply> {
     let value = "v".repeat(VALUE);
     let mut replies = Vec::new();
     let all: Vec<usize> = keys.collect();

@@ -55,6 +55,7 @@ mod own_writes;
 mod paused;
 mod power_loss;
 mod programs;
+mod protection;
 mod pubsub;
 mod queues;
 mod quorum_reads;

@@ -4,8 +4,9 @@
 use bytes::Bytes;
 use quorate_base::Reply;
 use quorate_base::memory::Policy;
+use quorate_base::protection::Protection;
 use quorate_machine::keyspace::Keyspace;
-use quorate_machine::{Body, Counted, Mode, No, Request, Response, Thaw, Vote, Walk};
+use quorate_machine::{Body, Counted, Eviction, Mode, No, Request, Response, Thaw, Vote, Walk};
 
 use test_support::talk::*;
 
@@ -20,6 +21,10 @@ fn evict(keys: &[(&str, u64)]) -> Request {
         .iter()
         .map(|(key, version)| (Bytes::copy_from_slice(key.as_bytes()), *version));
     Request::anonymous(Body::Evict(keys.collect()))
+}
+
+fn unprotected(policy: Policy) -> Eviction {
+    Eviction::new(policy, Protection::default())
 }
 
 fn full() -> Request {
@@ -166,7 +171,7 @@ fn a_walk_comes_by_every_key_also_of_one_large_slot() {
     for _ in 0..60 {
         for one in talk
             .state()
-            .candidates(&mut walk, Policy::AllKeysRandom, 10, 2000)
+            .candidates(&mut walk, &unprotected(Policy::AllKeysRandom), 10, 2000)
         {
             *seen.entry(one.key).or_insert(0) += 1;
         }
@@ -176,7 +181,11 @@ fn a_walk_comes_by_every_key_also_of_one_large_slot() {
 
 fn counting(counted: Counted) -> Talk {
     let mut talk = Talk::shard();
-    talk.machine.access().expect("a shard").count(counted, 1000);
+    talk.machine
+        .as_shard_mut()
+        .expect("a shard")
+        .access()
+        .count(counted, 1000);
     talk
 }
 
@@ -184,7 +193,7 @@ fn counting(counted: Counted) -> Talk {
 fn order(talk: &Talk, policy: Policy) -> String {
     let mut found = talk
         .state()
-        .candidates(&mut Walk::default(), policy, 100, talk.now + 5000);
+        .candidates(&mut Walk::default(), &unprotected(policy), 100, talk.now + 5000);
     found.sort_by_key(|one| one.worth(policy, 0));
     let keys: Vec<_> = found
         .iter()
@@ -249,7 +258,12 @@ fn another_replica_and_a_snapshot_know_the_reads_without_a_change_of_the_digests
         let wanted = order(&reader, policy);
         assert_ne!(order(&other, policy), wanted);
         assert_eq!(other.digest(), reader.digest());
-        let reads = reader.machine.access().expect("a shard").take_unreported();
+        let reads = reader
+            .machine
+            .as_shard_mut()
+            .expect("a shard")
+            .access()
+            .take_unreported();
         other.ask(Request::anonymous(Body::Used(reads)));
         assert_eq!(order(&other, policy), wanted);
         let mut thaw = Thaw::default();
@@ -259,7 +273,12 @@ fn another_replica_and_a_snapshot_know_the_reads_without_a_change_of_the_digests
         });
         written.expect("a snapshot is written");
         other.machine = thaw.finish().expect("it is complete");
-        other.machine.access().expect("a shard").count(counted, other.now);
+        other
+            .machine
+            .as_shard_mut()
+            .expect("a shard")
+            .access()
+            .count(counted, other.now);
         assert_eq!(order(&other, policy), wanted);
     }
 }

@@ -35,7 +35,7 @@ const EVENTS: &[&str] = &[
 ];
 
 /// Parses commands that are separated by semicolons, for a client that has selected this database.
-fn commands_in(database: u16, text: &str) -> Vec<Command> {
+pub(super) fn commands_in(database: u16, text: &str) -> Vec<Command> {
     let command = |text: &str| {
         let words: Vec<Bytes> = text.split_whitespace().map(|it| it.to_string().into()).collect();
         test_support::feed::command_in(database, &words)

@@ -27,6 +27,7 @@ mod options;
 mod parking;
 mod pipelines;
 mod prepare;
+mod protection;
 mod queues;
 mod reads;
 mod recovery;

@@ -61,6 +61,8 @@ pub enum Hunt {
     Timed,
     /// `tests/machine/expiry.rs`.
     Expiries,
+    /// `tests/machine/protection.rs`.
+    Evictions,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

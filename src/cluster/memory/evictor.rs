@@ -14,6 +14,7 @@ use bytes::Bytes;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::evictable::evictable_of;
 use super::{Memory, uses};
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{Fullness, MemoryRequest};
@@ -22,7 +23,7 @@ use quorate_base::limits::{BATCH_BYTES_MAX, EVICT_SAMPLE_KEYS_MAX};
 use quorate_base::memory::Policy;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::random_u64;
-use quorate_machine::{Body, Candidate, Machine, Request, Walk};
+use quorate_machine::{Amount, Body, Candidate, Eviction, Machine, Request, Walk};
 use quorate_raft::Group;
 
 /// The memory that is kept free: this part of the limit, but no more than so many bytes.
@@ -164,7 +165,7 @@ impl Evictor {
         };
         let mut groups = self.router.groups();
         groups.retain(|group| matches!(group.id(), GroupId::Shard(_)));
-        if !self.memory.can_evict(&groups) || inner.used.get() == 0 {
+        if self.memory.evictable(&groups) == 0 {
             inner.waits.lock().found_nothing = Some(now);
             return false;
         }
@@ -174,8 +175,9 @@ impl Evictor {
             .retain(|id, _| groups.iter().any(|group| group.id() == *id));
         let is_there = |id| node == inner.me || inner.map.replicas(id).contains(&node);
         groups.retain(|group| !self.stuck.contains_key(&group.id()) && is_there(group.id()));
-        let (policy, seed) = (inner.settings.maxmemory_policy(), random_u64());
-        let (mut sample, most) = self.sample(&groups, need, policy, seed);
+        let eviction = inner.settings.eviction();
+        let (policy, seed) = (eviction.policy(), random_u64());
+        let (mut sample, most) = self.sample(&groups, need, &eviction, seed);
         let count = self.select(&mut sample, (need, most), policy, seed).await;
         let mut chosen: BTreeMap<GroupId, Vec<(Bytes, u64)>> = BTreeMap::new();
         for Sampled { group, candidate, .. } in sample.into_iter().take(count) {
@@ -198,33 +200,37 @@ impl Evictor {
         results.iter().any(|(_, is_done)| *is_done)
     }
 
-    /// Samples each shard in proportion to its keys. Also returns how many keys of the sample may be evicted.
-    fn sample(&mut self, groups: &[Group], need: u64, policy: Policy, seed: u64) -> (Vec<Sampled>, usize) {
+    /// Samples each shard in proportion to its evictable keys. Also returns how many keys of the sample may be evicted.
+    fn sample(
+        &mut self,
+        groups: &[Group],
+        need: u64,
+        eviction: &Eviction,
+        seed: u64,
+    ) -> (Vec<Sampled>, usize) {
         let inner = &self.memory.inner;
-        let mut lengths = Vec::new();
-        for group in groups {
-            lengths.push(group.peek(|machine| machine.as_shard().map_or(0, |shard| shard.keyspace().len())));
-        }
-        let keys = lengths.iter().sum::<usize>().max(1);
+        let amounts: Vec<Amount> = groups.iter().map(|group| evictable_of(group, eviction)).collect();
+        let all: Amount = amounts.iter().copied().sum();
+        let keys = all.keys.max(1);
         let one_in = usize::try_from(inner.settings.maxmemory_samples()).map_or(5, |n| n.clamp(1, 64));
-        let wanted = usize::try_from(need / (inner.used.get() / keys as u64).max(1)).unwrap_or(usize::MAX);
+        let wanted = usize::try_from(need / (all.bytes / keys as u64).max(1)).unwrap_or(usize::MAX);
         let size = wanted
             .saturating_mul(one_in)
             .clamp(SAMPLE_KEYS_MIN, EVICT_SAMPLE_KEYS_MAX);
         let mut sample = Vec::new();
-        for (group, len) in groups.iter().zip(lengths) {
+        for (group, amount) in groups.iter().zip(amounts) {
             let walk = self.walks.entry(group.id()).or_default();
-            let most = (size * len).div_ceil(keys).max(SHARD_SAMPLE_KEYS_MIN);
+            let most = (size * amount.keys).div_ceil(keys).max(SHARD_SAMPLE_KEYS_MIN);
             let found = group.peek(|machine| {
                 Some(
                     machine
                         .as_shard()?
-                        .candidates(walk, policy, most, (inner.clock)()),
+                        .candidates(walk, eviction, most, (inner.clock)()),
                 )
             });
             sample.extend(found.into_iter().flatten().map(|candidate| Sampled {
                 group: group.id(),
-                worth: candidate.worth(policy, seed),
+                worth: candidate.worth(eviction.policy(), seed),
                 candidate,
                 is_known: false,
             }));

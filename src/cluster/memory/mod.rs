@@ -9,6 +9,7 @@
 //! replica knows only the reads that it has answered, so the evictor asks the others about its candidates (`uses`).
 
 mod admission;
+mod evictable;
 mod evictor;
 mod fullness;
 mod guard;
@@ -17,7 +18,7 @@ mod uses;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -61,6 +62,10 @@ struct Inner {
     for_results: Mutex<Option<(u64, Instant)>>,
     /// Notified when keys may have to be evicted.
     wake: Notify,
+    /// Notified when shards have keys to count.
+    counting: Notify,
+    /// The bytes that eviction could not free, as of the last [`Memory::tend`]. 0 under `noeviction`.
+    protected: AtomicU64,
     fullnesses: Fullnesses,
     guard: Guard,
     /// When each other node was last connected. Later reads there are unknown.
@@ -90,6 +95,8 @@ impl Memory {
                 waits: Mutex::default(),
                 for_results: Mutex::default(),
                 wake: Notify::new(),
+                counting: Notify::new(),
+                protected: AtomicU64::new(0),
                 guard,
                 linked: Mutex::default(),
                 begun: Instant::now(),
@@ -174,25 +181,26 @@ impl Memory {
         shards.all(|group| !matches!(group, GroupId::Shard(_)) || map.replicas(group).contains(&node))
     }
 
-    /// Whether the policy allows to evict a key of these shards.
-    fn can_evict(&self, groups: &[Group]) -> bool {
-        let policy = self.inner.settings.maxmemory_policy();
-        let expires = |shard: &Shard| shard.keyspace().has_expiries();
-        let has_such = |group: &Group| group.peek(|machine| machine.as_shard().is_some_and(expires));
-        policy != Policy::NoEviction && (!policy.only_volatile() || groups.iter().any(has_such))
-    }
-
     /// Called ten times a second. Follows the settings, and reports this node's memory.
     pub(crate) fn tend(&self, groups: &[Group], linked: &[NodeId], me: NodeId, router: &Router) {
         let counted = self.counted();
         for group in groups {
-            group.access(|access| access.count(counted, (self.inner.clock)()));
+            group.tend(|shard| shard.access().count(counted, (self.inner.clock)()));
             let deferred = |shard: &Shard| shard.tally().deferred.swap(0, Ordering::Relaxed);
             if let Some(bytes @ 1..) = group.peek(|machine| machine.as_shard().map(deferred)) {
                 self.make_room_for(bytes);
             }
         }
-        let can_evict = self.can_evict(groups);
+        if self.count_some(groups) {
+            self.inner.counting.notify_one();
+        }
+        let evictable = self.evictable(groups);
+        let protected = match self.inner.settings.maxmemory_policy() {
+            Policy::NoEviction => 0,
+            _ => self.inner.used.get().saturating_sub(evictable),
+        };
+        self.inner.protected.store(protected, Ordering::Relaxed);
+        let can_evict = evictable > 0;
         self.inner.guard.evicts(can_evict);
         self.inner.fullnesses.log(can_evict);
         let now = Instant::now();
@@ -216,6 +224,7 @@ impl Memory {
     pub(crate) async fn run(self, router: Router) {
         quorate_host::spawn(self.inner.guard.clone().run());
         quorate_host::spawn(self.clone().report_reads(router.clone()));
+        quorate_host::spawn(self.clone().finish_counts(router.clone()));
         Evictor::new(self, router).run().await;
     }
 

@@ -1,5 +1,6 @@
 //! Determines what the commands of one log entry, or of one transaction at the gateway, may claim (`machine/overlay/room.rs`).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -24,7 +25,8 @@ fn shares(shards: u64) -> u64 {
     shards.clamp(2, SHARES_MAX)
 }
 
-fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, shards: u64) -> Room {
+/// `protected` is what eviction can't free.
+fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, protected: u64, shards: u64) -> Room {
     let mut room = Room::UNLIMITED;
     for Fullness {
         used,
@@ -33,17 +35,18 @@ fn room(limits: impl IntoIterator<Item = Fullness>, evicts: bool, shards: u64) -
     } in limits
     {
         let left = limit.saturating_sub(used);
+        let unprotected = limit.saturating_sub(protected).max(left);
         if by_machine {
             // The limit leaves half of the free memory for log entries and buffers, which results don't need. A cache that evicts is always at
             // its limit, so it takes a little of the reserve.
             let share = |left: u64| (left / shares(shards) * 2).max(MEMORY_RESERVE_BYTES_MIN / SHARES_MAX);
-            let evicted = if evicts { limit / EVICTED_SHARE } else { 0 };
+            let evicted = if evicts { unprotected / EVICTED_SHARE } else { 0 };
             room.hard = room.hard.min(share(left));
             room.later = room.later.min(share(left.max(evicted)));
         } else {
             // Eviction can free all but the new values, and may still be behind. Small transactions finish above the limit, as in Redis.
             let free = if evicts {
-                limit.saturating_sub(used.saturating_sub(limit))
+                unprotected.saturating_sub(used.saturating_sub(limit))
             } else {
                 left
             };
@@ -82,7 +85,12 @@ impl Memory {
             .fullnesses
             .own()
             .chain(inner.fullnesses.of_others(others.iter()));
-        room(limits, evicts, inner.map.ring().shards().into())
+        room(
+            limits,
+            evicts,
+            inner.protected.load(Ordering::Relaxed),
+            inner.map.ring().shards().into(),
+        )
     }
 }
 
@@ -102,7 +110,7 @@ mod tests {
     fn the_tightest_limit_of_each_kind_counts() {
         let limits = [mib(20, 32, false), mib(20, 4020, true), mib(20, 420, true)];
         assert_eq!(
-            room(limits, false, 4),
+            room(limits, false, 0, 4),
             Room {
                 soft: 13 << 20,
                 hard: 200 << 20,
@@ -110,16 +118,17 @@ mod tests {
             }
         );
         assert_eq!(
-            room(limits, true, 256),
+            room(limits, true, 0, 256),
             Room {
                 soft: 33 << 20,
                 hard: 50 << 20,
                 later: 50 << 20
             }
         );
-        assert_eq!(room([mib(90, 80, true)], true, 1).hard, 8 << 20);
-        assert_eq!(room([mib(60, 32, false)], true, 4).soft, 5 << 20);
-        assert_eq!(room([mib(400, 400, true)], true, 4).later, 100 << 20);
-        assert_eq!(room([], false, 4), Room::UNLIMITED);
+        assert_eq!(room([mib(90, 80, true)], true, 0, 1).hard, 8 << 20);
+        assert_eq!(room([mib(60, 32, false)], true, 0, 4).soft, 5 << 20);
+        assert_eq!(room([mib(400, 400, true)], true, 0, 4).later, 100 << 20);
+        assert_eq!(room([mib(32, 32, false)], true, 30 << 20, 4).soft, 3 << 20);
+        assert_eq!(room([], false, 0, 4), Room::UNLIMITED);
     }
 }

@@ -12,7 +12,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::MemoryRequest;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
-use quorate_machine::{Access, Body, Counted, Machine, Request, Rules, Use};
+use quorate_machine::{Body, Counted, Machine, Request, Rules, Use};
 use quorate_raft::Group;
 
 /// Longest wait for other replicas' answers to `OBJECT IDLETIME` and `OBJECT FREQ`.
@@ -73,7 +73,7 @@ impl Memory {
             tokio::time::sleep(REPORT_EVERY).await;
             let groups = router.groups().into_iter();
             let reports = groups.filter_map(|group| {
-                let reads = group.access(Access::take_unreported)?;
+                let reads = group.tend(|shard| shard.access().take_unreported())?;
                 let is_due = !reads.is_empty() && group.peek(Machine::rules) >= Rules::SHARED_USES;
                 is_due.then(|| {
                     (

@@ -224,6 +224,12 @@ impl Node {
         self.node_state().memory.explain(error)
     }
 
+    /// The bytes of this node's keys that may be evicted.
+    #[must_use]
+    pub fn memory_evictable(&self) -> u64 {
+        self.node_state().memory.evictable(&self.local_groups())
+    }
+
     /// Numbers of evicted and of expired keys in this node's replicas since the node started.
     #[must_use]
     pub fn gone(&self) -> (u64, u64) {

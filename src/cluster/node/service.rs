@@ -20,7 +20,7 @@ use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
 use crate::rpc::router::Router;
 use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
-use quorate_base::{AttemptId, GroupId, Millis, NodeId, Policy, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use quorate_host::{Urgency, background};
 use quorate_machine::map::ClusterMap;
 use quorate_machine::{ClusterState, Machine, Member, Rules, Seen, Shard};
@@ -252,7 +252,8 @@ impl NodeState {
             return None;
         }
         let (used, limit) = (self.memory.used().get(), self.settings.maxmemory());
-        let evicts = self.settings.maxmemory_policy() != Policy::NoEviction;
+        // Mostly protected keys can't make room for a split.
+        let evicts = self.memory.evictable(&router.groups()) >= limit / 4;
         Some(Capacity {
             threads: self.threads as u64,
             percent: self.leader_watch.loads().of(router.me(), Instant::now())?.percent,

@@ -106,12 +106,15 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    /// Whether the cluster stores settings. It doesn't until an upgrade from a release that stored none is final.
-    fn stores_settings(&self) -> bool {
+    fn rules(&self) -> Rules {
         self.planner
             .agreed_rules()
             .max(self.router.map().get().version.into())
-            >= Rules::STORED_SETTINGS
+    }
+
+    /// Whether the cluster stores settings. It doesn't until an upgrade from a release that stored none is final.
+    fn stores_settings(&self) -> bool {
+        self.rules() >= Rules::STORED_SETTINGS
     }
 
     /// `CONFIG SET`. Returns when the change is in effect on all linked nodes.
@@ -121,6 +124,12 @@ impl ClusterSettings {
     pub async fn change_settings(&self, changes: Vec<(Setting, SettingValue)>) -> Result<()> {
         if changes.is_empty() {
             return Ok(());
+        }
+        let protects =
+            |(setting, value): &(Setting, SettingValue)| *setting == Setting::NeverEvict && value.number > 0;
+        if changes.iter().any(protects) && self.rules() < Rules::PROTECTED_KEYS {
+            let why = "older nodes would ignore never-evict: upgrade all nodes, and run `quorate upgrade --finalize`";
+            return Err(Error::Invalid(why.into()));
         }
         // Messages about unstored settings have no place for patterns, and nodes that store none know no later settings.
         if self.stores_settings()

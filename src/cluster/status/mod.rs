@@ -31,8 +31,8 @@ pub use self::upgrade::{finalize_upgrade, upgrade};
 use crate::health::{Delay, Finding, Slowness};
 use crate::node::Node;
 use crate::settings::SettingStatus;
-use quorate_base::{GroupId, NodeId, Policy};
-use quorate_machine::Machine;
+use quorate_base::{GroupId, NodeId};
+
 use quorate_machine::map::ClusterMap;
 use quorate_raft::GroupStatus;
 
@@ -89,6 +89,9 @@ pub struct NodeStatus {
 pub struct MemoryStatus {
     /// Bytes.
     pub used: u64,
+    /// The part of that which may be evicted, and the rest.
+    pub evictable: u64,
+    pub protected: u64,
     /// Bytes; 0 means no limit.
     pub limit: u64,
     pub policy: &'static str,
@@ -273,8 +276,12 @@ pub fn round_trip(node: &Node, peer: NodeId) -> Option<Duration> {
 
 fn memory_status(node: &Node) -> MemoryStatus {
     let (evicted, expired) = node.gone();
+    let used = node.memory_used();
+    let evictable = node.memory_evictable().min(used);
     MemoryStatus {
-        used: node.memory_used(),
+        used,
+        evictable,
+        protected: used - evictable,
         limit: node.settings().maxmemory(),
         policy: node.settings().maxmemory_policy().name(),
         full: memory_is_full(node),
@@ -293,22 +300,7 @@ fn memory_is_full(node: &Node) -> bool {
 /// Whether writes that need memory are refused, because it is full and no key may be evicted.
 #[must_use]
 pub fn memory_refuses_writes(node: &Node) -> bool {
-    memory_is_full(node) && !may_evict(node)
-}
-
-/// Whether the policy allows to evict any key of the replicas here.
-fn may_evict(node: &Node) -> bool {
-    let policy = node.settings().maxmemory_policy();
-    if !policy.only_volatile() {
-        return policy != Policy::NoEviction;
-    }
-    let expires = |machine: &Machine| {
-        machine
-            .as_shard()
-            .is_some_and(|shard| shard.keyspace().has_expiries())
-    };
-    let groups = node.local_groups();
-    groups.iter().any(|group| group.peek(expires))
+    memory_is_full(node) && node.memory_evictable() == 0
 }
 
 /// The groups with a leader that refuse writes: without the full disks, no majority is left.

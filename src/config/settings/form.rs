@@ -1,6 +1,7 @@
 //! Converts the value of a setting between text and the number that a node keeps.
 
 use quorate_base::memory::parse_bytes;
+use quorate_base::protection::Protection;
 use quorate_base::{Events, Policy};
 
 /// Each pop is compared with all patterns.
@@ -23,6 +24,8 @@ pub(super) enum Form {
     Switch,
     /// Patterns with spaces between them. Its number says how many there are.
     Patterns,
+    /// Databases and prefixes, kept like patterns.
+    Protection,
 }
 
 impl Form {
@@ -43,7 +46,7 @@ impl Form {
                 let word = usize::try_from(kept).ok().and_then(|at| words.get(at));
                 word.copied().unwrap_or_default().into()
             }
-            Form::Patterns => String::new(),
+            Form::Patterns | Form::Protection => String::new(),
             Form::Bytes | Form::BytesFrom(_) => kept.to_string(),
             Form::Policy => Policy::from_code(kept).to_string(),
             Form::Events => Events::from_code(kept).to_string(),
@@ -82,6 +85,7 @@ impl Form {
                 "argument must have at most {PATTERNS_BYTES_MAX} bytes: use fewer patterns, with wildcards"
             )),
             Form::Patterns => Ok(text.split_ascii_whitespace().count() as u64),
+            Form::Protection => text.parse::<Protection>().and_then(|_| Form::Patterns.read(text)),
             Form::Bytes => parse_bytes(text).ok_or_else(|| "argument must be a memory value".into()),
             Form::BytesFrom(least) => Some(Form::Bytes.read(text)?)
                 .filter(|bytes| *bytes >= least)

@@ -86,7 +86,7 @@ impl Setting {
     pub fn read(self, text: &str) -> Result<SettingValue, String> {
         let form = TABLE[self as usize].1;
         let number = form.read(text)?;
-        let text = (matches!(form, Form::Patterns) && number > 0).then(|| text.into());
+        let text = (matches!(form, Form::Patterns | Form::Protection) && number > 0).then(|| text.into());
         Ok(SettingValue { number, text })
     }
 }
@@ -135,7 +135,7 @@ fn parse(key: &str, value: &Value) -> Result<(Setting, SettingValue), String> {
     let text = match value {
         Value::String(text) => text.clone(),
         Value::Bool(is_on) => if *is_on { "yes" } else { "no" }.into(),
-        Value::Array(_) if setting == Setting::RedeliverPops => {
+        Value::Array(_) if matches!(setting, Setting::RedeliverPops | Setting::NeverEvict) => {
             return Err("write the patterns in one string, with spaces between them".into());
         }
         other => other.to_string(),

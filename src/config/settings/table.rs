@@ -100,4 +100,6 @@ settings! {
     ShardMaxSize ["shard-max-size"] Form::BytesFrom(64 << 10), 2 << 30;
     /// Quorate's own: the quiet time before shards merge, in seconds. It outlasts a weekly cycle.
     ShardMergeAfter ["shard-merge-after"] SMALL, 8 * 86_400;
+    /// Quorate's own: the databases and prefixes that eviction spares.
+    NeverEvict ["never-evict"] Form::Protection, 0;
 }

@@ -11,9 +11,15 @@ use quorate_base::Reply;
 use quorate_cluster::{Node, status};
 
 /// Runs a command about the server that needs no session.
-pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Reply {
+pub(crate) async fn run(
+    node: &Node,
+    shared: &Arc<Shared>,
+    database: u16,
+    name: &str,
+    args: &[Bytes],
+) -> Reply {
     match name {
-        "info" => info::info(node, shared, args, None).await,
+        "info" => info::info(node, shared, database, args, None).await,
         "config" => config::config(node, shared, args).await,
         "slowlog" => shared.slowlog.command(args),
         "latency" => {
@@ -48,7 +54,7 @@ pub(crate) async fn run_for_script(node: Node, shared: Arc<Shared>, request: Vec
         "command" => command::command(args),
         "pubsub" if command::is_help(args) => command::help_on(own.name),
         "pubsub" => pubsub::pubsub(&node, args, false).await,
-        name => run(&node, &shared, name, args).await,
+        name => run(&node, &shared, 0, name, args).await,
     }
 }
 

@@ -116,11 +116,12 @@ impl Session {
             }
             _ => {
                 if self.state.in_cluster_mode
-                    && let Some(reply) = Box::pin(cluster::run(node, &self.shared, name, args)).await
+                    && let Some(reply) =
+                        Box::pin(cluster::run(node, &self.shared, self.state.database, name, args)).await
                 {
                     return reply;
                 }
-                server::run(node, &self.shared, name, args).await
+                server::run(node, &self.shared, self.state.database, name, args).await
             }
         }
     }

@@ -419,7 +419,7 @@ fn publish(view: &mut Overlay<'_>, messages: &[ChannelMessage]) -> Reply {
 }
 
 fn arrange(view: &mut Overlay<'_>, arrangement: &Arrangement) -> Reply {
-    view.arrange(arrangement);
+    view.arrange_unreserved(arrangement);
     Reply::ok()
 }
 

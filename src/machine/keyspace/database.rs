@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::sync::Arc;
 
+use super::evictable::{Census, Filter, is_pinned};
 use super::object::{Object, Record, cost};
 use super::page::{Expiries, Stored};
 use super::slot_counts::SlotCounts;
@@ -30,6 +31,7 @@ pub struct Database {
     pub(super) chores: Expiries,
     /// Log index of the `SWAPDB` that has brought the keys here. They count as written by it.
     pub(super) placed: u64,
+    pub(super) census: Census,
 }
 
 impl Default for Database {
@@ -42,6 +44,7 @@ impl Default for Database {
             field_expiries: Expiries::new(),
             chores: Expiries::new(),
             placed: 0,
+            census: Census::default(),
         }
     }
 }
@@ -49,7 +52,7 @@ impl Default for Database {
 /// What a database knows of its keys without a walk over them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Sums {
-    len: usize,
+    pub len: usize,
     /// Of the keys' hashes, see `digest.rs`.
     pub digest: u64,
     /// Of the keys' costs.
@@ -57,7 +60,7 @@ pub(super) struct Sums {
     /// Of what they count for under earlier rules.
     pub earlier_bytes: u64,
     /// The number of keys with an expiry, and the sum of their times.
-    expiring: usize,
+    pub expiring: usize,
     expiry_times: u128,
 }
 
@@ -83,14 +86,15 @@ impl Sums {
 
 /// What a key contributes to the sums and to the indexes of fields and chores. The default is that of an absent key.
 #[derive(Clone, Copy, Default)]
-struct Part {
-    sums: Sums,
+pub(super) struct Part {
+    pub sums: Sums,
+    pub is_pinned: bool,
     field_expiry: Option<Millis>,
     chore: Option<Millis>,
 }
 
 impl Part {
-    fn of(key: Stored<'_>) -> Part {
+    pub(super) fn of(key: Stored<'_>) -> Part {
         let (name, value, expires) = (key.name(), key.value(), key.expires());
         Part {
             sums: Sums {
@@ -101,6 +105,7 @@ impl Part {
                 expiring: expires.is_some().into(),
                 expiry_times: expires.unwrap_or(0).into(),
             },
+            is_pinned: is_pinned(value),
             field_expiry: value.next_expiry(),
             chore: stream::of(value).and_then(Stream::next_chore),
         }
@@ -180,6 +185,7 @@ impl Database {
     fn account(&mut self, name: &[u8], before: Part, now: Part) {
         self.sums.add(now.sums);
         self.sums.subtract(before.sums);
+        self.census.account(name, &before, &now);
         move_entry(
             &mut self.field_expiries,
             name,
@@ -346,7 +352,8 @@ impl Database {
 
     /// Takes all keys of another database. Their slots are empty here.
     pub(super) fn take_in(&mut self, other: Database) {
-        self.add(&other);
+        self.census.take_in(&other);
+        self.share_slots(&other);
         self.expiries.extend(other.expiries);
         self.field_expiries.extend(other.field_expiries);
         self.chores.extend(other.chores);
@@ -366,6 +373,11 @@ impl Database {
 
     /// Adds all keys of the same database in another shard. Their slots are shared until one of the two changes them.
     pub(super) fn add(&mut self, other: &Database) {
+        self.census = Census::uncounted(Filter::default());
+        self.share_slots(other);
+    }
+
+    fn share_slots(&mut self, other: &Database) {
         for (number, slot) in (0..).zip(&other.slots) {
             if let Some(slot) = slot {
                 self.counts.set(number, slot.len());

@@ -48,6 +48,6 @@ mod tests {
         assert!(keyspace.clone().emptied(keys[..1].iter()).is_none());
         let emptied = keyspace.emptied(keys.iter()).expect("these are all keys");
         assert_eq!((emptied.len(), emptied.bytes(), emptied.digest()), (0, 0, 0));
-        assert!(!emptied.has_expiries());
+        assert!(!emptied.has_expired(u64::MAX));
     }
 }

@@ -5,7 +5,8 @@
 //!  no candidates            ─▶ Body::Full in the log ─▶ all replicas refuse commands that may need more memory
 //! ```
 //!
-//! Keys that a transaction has locked are never evicted. Intents, locks and reply tables aren't either.
+//! Protected keys are no candidates (`keyspace/evictable.rs`). A candidate that becomes a lock gets a new version, so it stays, too. Keys
+//! that a transaction has locked are never evicted, and neither are intents and reply tables.
 
 use bytes::Bytes;
 
@@ -15,6 +16,7 @@ use super::room::Budget;
 use crate::Rules;
 use crate::feed::Cause;
 use crate::keyspace::access::{Access, Use};
+use crate::keyspace::evictable::Eviction;
 use crate::keyspace::sampling::{Candidate, Walk};
 use crate::notices::{Notice, Publication};
 use crate::overlay::Overlay;
@@ -24,7 +26,6 @@ use crate::{Command, Failed, Scope};
 use quorate_base::database::split;
 use quorate_base::events::Events;
 use quorate_base::limits::EXPIRE_KEYS_MAX;
-use quorate_base::memory::Policy;
 use quorate_base::{Millis, Reply};
 
 impl Shard {
@@ -63,11 +64,22 @@ impl Shard {
         }
     }
 
-    /// Up to `most` keys that may be evicted by this policy, with the uses that this replica knows of. Empty if there are none.
+    /// About `most` keys that may be evicted, with the uses that this replica knows of.
     #[must_use]
-    pub fn candidates(&self, walk: &mut Walk, policy: Policy, most: usize, now: Millis) -> Vec<Candidate> {
+    pub fn candidates(
+        &self,
+        walk: &mut Walk,
+        eviction: &Eviction,
+        most: usize,
+        now: Millis,
+    ) -> Vec<Candidate> {
         self.keyspace
-            .sample(walk, policy, most, now, |key| self.may_evict(key))
+            .sample(walk, eviction, most, now, |key| self.is_free(key))
+    }
+
+    /// See [`Keyspace::count_evictable`](crate::keyspace::Keyspace::count_evictable).
+    pub fn count_evictable(&mut self, eviction: &Eviction, most: usize) -> bool {
+        self.keyspace.count_evictable(eviction, most)
     }
 
     /// The uses of each key, as this replica has recorded them. See [`Access::at_least`] for `for_clients`.

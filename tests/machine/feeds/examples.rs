@@ -347,6 +347,24 @@ fn a_feed_survives_flushes_swaps_and_eviction() {
 }
 
 #[test]
+fn a_consumer_has_reserved_keys_once_after_flushes_and_swaps() {
+    let (mut cluster, mut merging) = Cluster::with(of_all_keys());
+    let owner = cluster.owner(&Bytes::from("{quorate}:k"));
+    for (number, text) in (1..).zip(["FLUSHALL", "FLUSHDB", "SWAPDB 0 1", "SWAPDB 0 1; FLUSHDB"]) {
+        for database in 0..2 {
+            cluster.at(owner).ask(running(commands_in(
+                database,
+                &format!("RPUSH {{quorate}}:k {database}"),
+            )));
+        }
+        cluster.commit_everywhere(number, 0, text);
+        merging.catch_up(&mut cluster);
+        cluster.assert_rebuilt();
+    }
+    assert_eq!(cluster.at(owner).run("LLEN {quorate}:k"), int(4));
+}
+
+#[test]
 fn a_transaction_that_writes_a_feed_and_swaps_its_database_makes_no_second_feed() {
     let (mut cluster, mut merging) = Cluster::with(of_all_keys());
     let mut parts = vec![commands_of("SWAPDB 0 1"); usize::from(FIRST_SHARDS)];

@@ -31,10 +31,16 @@ pub(crate) fn check(own: &'static GatewayCommand, args: &[Bytes]) -> Result<(), 
 }
 
 /// Runs a command of the gateway, if it answers otherwise at this port.
-pub(crate) async fn run(node: &Node, shared: &Arc<Shared>, name: &str, args: &[Bytes]) -> Option<Reply> {
+pub(crate) async fn run(
+    node: &Node,
+    shared: &Arc<Shared>,
+    database: u16,
+    name: &str,
+    args: &[Bytes],
+) -> Option<Reply> {
     match name {
         "cluster" => Some(cluster(node, shared, args).await),
-        "info" => Some(info::info(node, shared, args, Some(&map::topology(node))).await),
+        "info" => Some(info::info(node, shared, database, args, Some(&map::topology(node))).await),
         "role" => Some(shown(node).role()),
         // Every node serves all keys, so there is nothing to allow.
         "readonly" | "readwrite" | "asking" => Some(Reply::ok()),

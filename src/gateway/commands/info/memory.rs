@@ -11,6 +11,7 @@ pub(crate) fn memory(source: &Source<'_>) -> Vec<Line> {
     let (resident, peak) = (memory.resident, source.node.memory_peak());
     let explained = Explained::new(memory, used, Node::count_in_process());
     let of = |part: u64, whole: u64| part as f64 * 100.0 / (whole.max(1) as f64);
+    let evictable = source.node.memory_evictable().min(used);
     let limit = settings.maxmemory();
     // The container's limit, if that is lower than the machine's memory.
     let total = source.node.memory_limit().unwrap_or(memory.machine);
@@ -26,11 +27,13 @@ pub(crate) fn memory(source: &Source<'_>) -> Vec<Line> {
         line("used_memory_startup", explained.start),
         line("used_memory_dataset", used),
         line("used_memory_dataset_perc", format!("{:.2}%", of(used, resident))),
+        line("used_memory_evictable", evictable),
+        line("used_memory_protected", used - evictable),
         line("total_system_memory", total),
         line("total_system_memory_human", human(total)),
         line("maxmemory", limit),
         line("maxmemory_human", human(limit)),
-        line("maxmemory_policy", settings.maxmemory_policy()),
+        line("maxmemory_policy", settings.eviction().policy_of(source.database)),
     ];
     lines.extend(fragmentation(&explained));
     lines.extend(buffers(source));

@@ -23,6 +23,8 @@ type Line = (String, String);
 struct Source<'a> {
     node: &'a Node,
     shared: &'a Shared,
+    /// The database that the client has selected.
+    database: u16,
     /// Of each database, by number; `None` if nobody has asked.
     sizes: Option<BTreeMap<u16, Size>>,
     /// The replication stream, if there is one and somebody has asked.
@@ -98,6 +100,7 @@ impl Section {
 pub(crate) async fn info(
     node: &Node,
     shared: &Shared,
+    database: u16,
     wanted: &[Bytes],
     topology: Option<&Topology>,
 ) -> Reply {
@@ -111,6 +114,7 @@ pub(crate) async fn info(
     let source = Source {
         node,
         shared,
+        database,
         sizes,
         stream: stream.flatten(),
         topology,

@@ -78,6 +78,16 @@ fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStat
         status.memory.limit,
     );
     page.gauge(
+        "quorate_memory_evictable_bytes",
+        "Memory of keys that may be evicted",
+        status.memory.evictable,
+    );
+    page.gauge(
+        "quorate_memory_protected_bytes",
+        "Memory of keys that may not be evicted",
+        status.memory.protected,
+    );
+    page.gauge(
         "quorate_machine_memory_bytes",
         "Memory of the machine, or the container's limit",
         node.memory_limit().unwrap_or(0),

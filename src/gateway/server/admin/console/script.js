@@ -98,6 +98,9 @@ function showOverview(data) {
   const fullest = up.reduce((most, node) => (node.memory.used > (most?.memory.used ?? -1) ? node : most), null);
   const limit = fullest?.memory.limit > 0 ? `of ${bytes(fullest.memory.limit)} ` : "";
   showTile("used", fullest && bytes(fullest.memory.used), `${limit}on the fullest node`);
+  const own = data.status?.memory;
+  const evicts = own && own.policy !== "noeviction";
+  showTile("protected", evicts ? bytes(own.protected) : null, `and ${bytes(own?.evictable)} evictable, on this node`);
   const age = data.status?.backup_age_s ?? null;
   showTile("backup", age === null ? "none" : `${span(age * 1000)} ago`, age === null ? "is recorded" : "the newest complete one");
 }
