@@ -19,6 +19,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from support import loading
 from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
@@ -381,6 +382,11 @@ CASES = {
 }
 
 
+def cases_of(library, only):
+    cases = CASES | {f"get_or_load_{case.__name__}": case for case in loading.CASES.get(library, [])}
+    return [(name, case) for name, case in cases.items() if only in name]
+
+
 def passes(name, test):
     try:
         test()
@@ -413,11 +419,12 @@ def run_all(programs, folder, only):
         foreign.wait_ready()
         cluster.call("ACL", "SETUSER", "shop", "on", ">of the shop", "~*", "&*", "+@all")
         apps = [stack.enter_context(contextlib.closing(App(name, program, cluster, foreign))) for name, program in programs.items()]
-        cases = [(name, case) for name, case in CASES.items() if only in name]
-        stack.callback(cases.clear)  # ends the threads after an interrupt
+        cases = {app: cases_of(app.name, only) for app in apps}
+        for remaining in cases.values():
+            stack.callback(remaining.clear)  # ends the threads after an interrupt
 
         def run_cases(app):
-            return [passes(f"{app.name}: {name}", partial(run_case, app, case)) for name, case in cases]
+            return [passes(f"{app.name}: {name}", partial(run_case, app, case)) for name, case in cases[app]]
 
         results = [result for part in threads.map(run_cases, apps) for result in part]
         if only in all_survive_a_killed_node.__name__:

@@ -114,6 +114,39 @@ class Package(unittest.TestCase):
 
         self.assertEqual(asyncio.run(run()), b"next")
 
+    def test_a_load_and_a_hit_have_the_same_type(self):
+        for decodes, loaded, wanted in ((False, b"\0\xff", b"\0\xff"), (False, "ö", "ö".encode()), (True, b"row", "row"), (True, 0, "0")):
+            client = self.enterContext(redis.Redis("127.0.0.1", self.cluster.ports[0], decode_responses=decodes))
+            for load in (lambda loaded=loaded: loaded, self.fail):
+                self.assertEqual(quorate.get_or_load(client, self.key, load, ttl=600), wanted)
+            client.delete(self.key)
+
+    def test_a_loaded_value_that_the_client_cannot_read_is_refused(self):
+        client = self.client(decode_responses=True)
+        for load, error in ((dict, redis.DataError), (lambda: b"\xff", UnicodeDecodeError)):
+            self.assertRaises(error, quorate.get_or_load, client, self.key, load, ttl=600)
+            self.assertEqual(self.cluster.call("EXISTS", self.key), 0)
+
+    def test_get_or_load_bypasses_the_clients_cache(self):
+        client = self.client(protocol=3, cache_config=redis.cache.CacheConfig())
+        for row in (b"1", b"2", b"3"):
+            self.assertEqual(quorate.get_or_load(client, self.key, lambda row=row: row, ttl=600), row)
+            self.assertEqual(quorate.get_or_load(client, self.key, self.fail, ttl=600), row)
+            self.assertEqual(client.get_cache().size, 0)
+            self.cluster.call("DEL", self.key)
+
+    def test_a_cancelled_load_releases_its_lease(self):
+        async def load():
+            asyncio.current_task().cancel()
+            await asyncio.Event().wait()
+
+        async def run():
+            async with quorate.asyncio.Redis(self.net.addresses) as client:
+                await quorate.asyncio.get_or_load(client, self.key, load, ttl=600)
+
+        self.assertRaises(asyncio.CancelledError, asyncio.run, run())
+        self.assertEqual(self.cluster.call("EXISTS", self.key), 0)
+
     def test_bad_arguments_are_refused(self):
         for arguments in ([[]], [["127.0.0.1"]], [["127.0.0.1:65536"]], [self.net.addresses, 0]):
             self.assertRaises(ValueError, quorate.Redis, *arguments)

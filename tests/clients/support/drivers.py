@@ -12,6 +12,8 @@ It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error":
     script source keys args  by the library's helper for scripts
     subscribe channel        subscribes in the background; `message` waits for the next text
     start key workers        each worker sends INCR KEY:INDEX in a loop; `stop` gives acknowledged, errors, wrong and first_error
+    load key value commands workers ttl_ms lease_ms
+                             each worker's result of `get_or_load`, whose loader sends the commands and returns the value; not in Go and Java
 """
 
 import json

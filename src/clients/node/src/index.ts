@@ -4,6 +4,8 @@ import { AbstractConnector, Redis, type RedisOptions } from "ioredis";
 import { Cluster, split } from "./cluster";
 import { ResumableSocket } from "./socket";
 
+export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
+
 /** Frameworks recognize their own `disconnect()` by this text of ioredis. */
 const CLOSED = "Connection is closed.";
 

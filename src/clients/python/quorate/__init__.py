@@ -2,6 +2,7 @@
 
 from . import asyncio
 from ._blocking import Redis
+from ._load import get_or_load
 from ._session import UnknownOutcomeError
 
-__all__ = ["Redis", "UnknownOutcomeError", "asyncio"]
+__all__ = ["Redis", "UnknownOutcomeError", "asyncio", "get_or_load"]

@@ -8,10 +8,11 @@ from typing import Any, cast
 import redis.asyncio
 from redis.asyncio.retry import Retry
 
+from ._load import get_or_load_async as get_or_load
 from ._pool import adapt, fixed_options
 from ._session import HELLO, PAUSE_SECONDS, SILENCE_SECONDS, Cluster, Session, UnknownOutcomeError, split
 
-__all__ = ["Redis", "UnknownOutcomeError"]
+__all__ = ["Redis", "UnknownOutcomeError", "get_or_load"]
 
 
 class _Link(asyncio.Protocol):

@@ -3,7 +3,7 @@ import { on } from "node:events";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { type ChainableCommander, Redis, ReplyError } from "ioredis";
-import { Quorate, UnknownOutcomeError } from "quorate-ioredis";
+import { getOrLoad, Quorate, UnknownOutcomeError } from "quorate-ioredis";
 
 interface Config {
   nodes: string[];
@@ -19,7 +19,7 @@ interface Config {
 
 /** Each operation has only some of these. */
 interface Request {
-  op: "open" | "call" | "pipeline" | "multi" | "watch" | "script" | "subscribe" | "message" | "start" | "stop";
+  op: "open" | "call" | "pipeline" | "multi" | "watch" | "script" | "subscribe" | "message" | "start" | "stop" | "load";
   config: Config;
   args: string[];
   commands: string[][];
@@ -28,6 +28,9 @@ interface Request {
   source: string;
   channel: string;
   workers: number;
+  value: string | null;
+  ttl_ms: number;
+  lease_ms: number;
 }
 
 function logErrors(client: Redis): Redis {
@@ -111,6 +114,14 @@ class Driver {
   script({ source, keys, args }: Request) {
     if (!this.#scripts.includes(source)) this.#client.defineCommand(`script${this.#scripts.push(source) - 1}`, { lua: source });
     return Reflect.get(this.#client, `script${this.#scripts.indexOf(source)}`).call(this.#client, keys.length, ...keys, ...args);
+  }
+
+  load({ key, value, commands, workers, ttl_ms: ttlMs, lease_ms: leaseMs }: Request) {
+    const loader = async () => {
+      for (const [name, ...args] of commands) await this.#client.call(name, ...args);
+      return value;
+    };
+    return Promise.all(Array.from({ length: workers }, () => getOrLoad(this.#client, key, loader, { ttlMs, leaseMs })));
   }
 
   async subscribe({ channel }: Request) {

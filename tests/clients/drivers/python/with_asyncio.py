@@ -52,6 +52,14 @@ class Driver:
             self.scripts[source] = self.client.register_script(source)
         return await self.scripts[source](keys, args)
 
+    async def load(self, key: str, value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float) -> object:
+        async def loader() -> str | None:
+            for command in commands:
+                await self.call(command)
+            return value
+
+        return await asyncio.gather(*(quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000) for _ in range(workers)))
+
     async def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()
         await pubsub.subscribe(channel)

@@ -5,6 +5,7 @@ import queue
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import quorate
@@ -56,6 +57,20 @@ class Driver:
         if source not in self.scripts:
             self.scripts[source] = self.client.register_script(source)
         return self.scripts[source](keys, args)
+
+    def load(self, key: str, value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float) -> object:
+        def loader() -> str | None:
+            for command in commands:
+                self.call(command)
+            return value
+
+        def read(_: int) -> object:
+            together.wait()
+            return quorate.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000)
+
+        together = threading.Barrier(workers)
+        with ThreadPoolExecutor(workers) as threads:
+            return list(threads.map(read, range(workers)))
 
     def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()
