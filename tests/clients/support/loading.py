@@ -5,7 +5,7 @@ import re
 import subprocess
 import uuid
 
-from support.cuts import Place, has_word
+from support.cuts import Place
 from support.drivers import REPLY_SECONDS, Driver
 from support.expect import equal
 from support.two_ports import Cluster
@@ -30,6 +30,11 @@ def load(app, key, value, **fields):
     return app.driver.receive()
 
 
+def counted_query(key):
+    """It takes a while, so that other readers meet the lease."""
+    return [["INCR", f"{key}:loads"], ["BLPOP", "absent", "0.3"]]
+
+
 def hold(app, key):
     app.direct("SET", key, PREFIX + uuid.uuid4().hex, "PX", GRACE_MS + LONG_MS)
 
@@ -46,7 +51,7 @@ def slow_loader(app, key, value, lease_ms):
 
 def a_hundred_readers_cause_one_load(app):
     key = begin(app, nodes=[f"127.0.0.1:{app.cluster.ports[0]}"])
-    equal(load(app, key, "row", workers=100, commands=[["INCR", f"{key}:loads"]]), ["row"] * 100)
+    equal(load(app, key, "row", workers=100, commands=counted_query(key)), ["row"] * 100)
     equal(app.direct("MGET", key, f"{key}:loads"), ["row", "1"])
     assert 0 < app.direct("PTTL", key) <= LONG_MS
 
@@ -55,15 +60,14 @@ def a_hit_writes_nothing(app):
     key = begin(app, all_options=True)
     app.direct("SET", key, "größe")
     equal(load(app, key, "other"), ["größe"])
-    equal(len(app.net.answered(key)), 1)
-    assert not any(has_word(link.sent, "PX") for link in app.net.links)
+    equal([len(app.net.answered(key)), app.net.answered("PX")], [1, []])
 
 
 def a_dead_loader_is_replaced(app):
     key = begin(app)
     with slow_loader(app, key, "dead", lease_ms=500):
         assert re.fullmatch(PREFIX + "[0-9a-f]{32}", app.direct("GET", key))
-    equal(load(app, key, "row", workers=8, commands=[["INCR", f"{key}:loads"]]), ["row"] * 8)
+    equal(load(app, key, "row", workers=8, commands=counted_query(key)), ["row"] * 8)
     equal(app.direct("MGET", key, f"{key}:loads"), ["row", "1"])
 
 
