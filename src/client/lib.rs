@@ -67,6 +67,7 @@
 //! | entries of streams, each for one consumer of a group | [`Client::consumer`] |
 //! | every committed change, transaction by transaction | [`Client::feed_create`], and `Client::feed` with the feature `json` |
 //! | a command without a method | [`Client::call`], [`Client::command`] |
+//! | a cached value that one reader loads if it is missing | [`Client::get_or_load`] |
 //! | reads from the program's own memory | [`Client::with_cache`] |
 //! | programs without tokio | [`blocking`] |
 //!
@@ -92,6 +93,7 @@ mod identity;
 #[cfg(feature = "json")]
 mod json;
 mod link;
+mod load;
 mod lock;
 mod messages;
 mod nodes;
