@@ -25,6 +25,7 @@ mod otel;
 mod out;
 mod recover;
 mod redis_conf;
+mod relay;
 mod reply;
 mod run;
 mod source;
@@ -160,6 +161,11 @@ enum Command {
     /// Exit code: 0 on success, 1 if no node answered or the command was refused, 2 if the arguments are wrong, 3 if `tail` needs entries
     /// that the feed no longer has, 4 if a feed has ended with an error.
     Feed(feed::FeedOptions),
+    /// Apply the commands that PostgreSQL transactions emit: once, atomically and in commit order.
+    ///
+    /// Run `quorate relay install URL` first. The relay outlives outages of PostgreSQL and the cluster; further relays with the same name are
+    /// standbys. Exit code: 0 after SIGINT or SIGTERM, 1 if it can't go on, as after a gap or a lost slot, 2 if the arguments are wrong.
+    Relay(relay::RelayOptions),
     /// Export all data to an RDB file that Redis can load.
     ///
     /// The cluster stays online. An existing file is replaced only once the new one is complete and on disk. Exit code: 1 if the export
@@ -268,6 +274,7 @@ pub fn main() -> ExitCode {
         Command::Halted(options) => map::halted::run(&options),
         Command::Txn(options) => txn::run(&options),
         Command::Feed(options) => feed::run(&options),
+        Command::Relay(options) => relay::run(&options),
         Command::Upgrade(options) => upgrade::run(&options),
         Command::Export(options) => export::run(&options),
         Command::Import(options) => import::run(&options),
@@ -311,8 +318,9 @@ fn without_openraft(filter: &str) -> String {
 }
 
 /// The layers that are crates of their own. Their log lines have targets such as `quorate_raft::group`.
-const LAYERS: [&str; 11] = [
-    "base", "cluster", "config", "gateway", "host", "machine", "raft", "ring", "script", "storage", "txn",
+const LAYERS: [&str; 12] = [
+    "base", "cluster", "config", "gateway", "host", "machine", "raft", "relay", "ring", "script", "storage",
+    "txn",
 ];
 
 /// Lets a filter name a layer as `quorate::raft`, too.

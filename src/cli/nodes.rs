@@ -247,17 +247,26 @@ impl NodeOptions {
     }
 }
 
+const LOG_IN: &str = "Log in: pass --user, and the password in QUORATE_PASSWORD or --password-file";
+const CHECK_TLS: &str =
+    "Check --tls, --cacert, --cert and --key, and that the node's certificate names this host";
+
+/// Whether nodes can't be used because of a password or a certificate, so that waiting doesn't help.
+pub fn is_refused_login(why: &str) -> bool {
+    matches!(advice_on(why), Some(LOG_IN | CHECK_TLS))
+}
+
 /// What to do about a node that runs, but can't be used for this reason. `None`: it may not run at all.
 fn advice_on(why: &str) -> Option<&'static str> {
     let says = |words: &[&str]| words.iter().any(|word| why.contains(word));
     Some(if says(&["NOAUTH", "WRONGPASS", "NOPERM"]) {
-        "Log in: pass --user, and the password in QUORATE_PASSWORD or --password-file"
+        LOG_IN
     } else if says(&["the config file names"]) {
         "Pass that cluster's config file, or name its nodes with --addr HOST:PORT"
     } else if says(&["loading: ", "may be starting"]) {
         "Wait until the nodes have started. Their logs say what they wait for"
     } else if says(&["TLS", "certificate"]) {
-        "Check --tls, --cacert, --cert and --key, and that the node's certificate names this host"
+        CHECK_TLS
     } else if says(&["max number of clients"]) {
         "Close some connections, or raise limits.connections"
     } else if says(&[

@@ -1,0 +1,115 @@
+//! `quorate relay`: runs, installs, resumes or uninstalls the relay from PostgreSQL.
+
+use std::process::ExitCode;
+
+use clap::{Args, Subcommand};
+use quorate::client::{Client, Options};
+use quorate_relay::{Error, Name, Relay, Url, client_options};
+use tokio::signal::unix::{SignalKind, signal};
+
+use super::nodes::{NodeOptions, Nodes, is_refused_login};
+use super::out;
+
+/// Options of `quorate relay`.
+#[derive(Debug, Args)]
+pub struct RelayOptions {
+    /// The database, as `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full`.
+    ///
+    /// Other users of this machine can see arguments, so pass the password in PGPASSWORD, or the whole URL in the variable.
+    #[arg(global = true, env = "QUORATE_POSTGRES_URL", hide_env_values = true)]
+    url: Option<String>,
+    /// Name of the replication slot, and part of the relay's keys. Each database needs its own.
+    #[arg(long, global = true, default_value = "quorate")]
+    name: Name,
+    /// Serve metrics for Prometheus at this address, under /metrics.
+    #[arg(long, value_name = "HOST:PORT")]
+    metrics: Option<String>,
+    #[command(flatten)]
+    nodes: NodeOptions,
+    #[command(subcommand)]
+    what: Option<What>,
+}
+
+#[derive(Debug, Subcommand)]
+enum What {
+    /// Check PostgreSQL's settings, and create the schema `quorate` and the replication slot. It is safe to run again.
+    Install {
+        /// Let this PostgreSQL role emit commands and add rules; may be repeated.
+        #[arg(long, value_name = "ROLE")]
+        allow: Vec<String>,
+    },
+    /// Accept the loss after a gap or a lost slot, so that the relay can run again. Changes nothing if there is none.
+    Resume,
+    /// Drop the slot, the schema with its triggers, and the position in the cluster. Dead letters stay.
+    Uninstall,
+}
+
+pub fn run(options: &RelayOptions) -> ExitCode {
+    execute(options).err().unwrap_or(ExitCode::SUCCESS)
+}
+
+fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
+    // Not parsed by clap, whose errors would quote the password.
+    let url = match &options.url {
+        Some(url) => Url::parse(url, |name| std::env::var(name).ok()),
+        None => Err("pass it as an argument, or set QUORATE_POSTGRES_URL".into()),
+    };
+    let url = url.map_err(|why| {
+        out::error(format_args!("the PostgreSQL URL: {why}"));
+        ExitCode::from(2)
+    })?;
+    let relay = Relay {
+        url,
+        name: options.name.clone(),
+    };
+    let (nodes, runtime) = (options.nodes.nodes()?, super::runtime()?);
+    let ended = match &options.what {
+        Some(what) => runtime
+            .block_on(set_up(options, &relay, &nodes, what))
+            .map(|text| out::print(&(text + "\n"))),
+        None => {
+            super::ignore_hangups()?;
+            runtime.block_on(serve(options, &relay, &nodes)).map(|()| true)
+        }
+    };
+    // Doesn't wait for a DNS lookup that hangs.
+    runtime.shutdown_background();
+    match ended.map_err(out::error) {
+        Ok(true) => Ok(()),
+        Ok(false) | Err(()) => Err(ExitCode::FAILURE),
+    }
+}
+
+async fn set_up(options: &RelayOptions, relay: &Relay, nodes: &Nodes, what: &What) -> Result<String, Error> {
+    let client = connect(options, nodes, Options::default()).await?;
+    match what {
+        What::Install { allow } => relay.install(client, allow).await,
+        What::Resume => relay.resume(client).await,
+        What::Uninstall => relay.uninstall(client).await,
+    }
+}
+
+async fn serve(options: &RelayOptions, relay: &Relay, nodes: &Nodes) -> Result<(), Error> {
+    let listen = |kind| signal(kind).map_err(|e| Error::Fatal(format!("cannot handle signals: {e}")));
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    // Any cluster may answer: its position tells whether it is the right one.
+    let reconnect = async || connect(options, &nodes.anew(), client_options()).await;
+    tokio::select! {
+        error = Box::pin(relay.run(reconnect, options.metrics.as_deref())) => Err(error),
+        _ = terminate.recv() => Ok(()),
+        _ = interrupt.recv() => Ok(()),
+    }
+}
+
+async fn connect(options: &RelayOptions, nodes: &Nodes, client: Options) -> Result<Client, Error> {
+    let error = |why: String| {
+        if is_refused_login(&why) {
+            Error::Refused(why)
+        } else {
+            Error::Temporary(why)
+        }
+    };
+    options.nodes.reach(nodes).await.map_err(error)?;
+    // Also those that are down now, since a relay runs for long.
+    nodes.client(&nodes.addresses, client).await.map_err(error)
+}

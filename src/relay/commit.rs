@@ -1,0 +1,197 @@
+//! Collects the messages of one SQL transaction, in bounded memory.
+
+use std::collections::HashSet;
+
+use bytes::Bytes;
+use quorate_base::limits::{KEY_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
+
+use crate::KEYS;
+use crate::position::{Lsn, Timestamp};
+
+/// Invalidations go ahead of their commit in chunks of this size: about 10,000 keys.
+pub(crate) const CHUNK_BYTES: usize = 6 << 20;
+/// Receipts are written even if their commit is too large, so they have a limit of their own.
+const RECEIPTS_MAX: usize = 1000;
+/// Commands that would change or hold up the relay's connection or transaction. `MULTI STRICT` itself refuses those that change the server.
+const FORBIDDEN: &str = "asking auth client debug discard exec hello monitor multi psubscribe psync punsubscribe quit quorate readonly \
+    readwrite replconf reset select shutdown ssubscribe subscribe sunsubscribe sync txn unsubscribe unwatch wait waitaof watch";
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Command,
+    Invalidation,
+    /// Of a key that an earlier command of the transaction names. If it went ahead, that command could leave a stale value.
+    OrderedInvalidation,
+    Receipt,
+}
+
+/// What one call of `quorate.send` has written.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub kind: Kind,
+    pub database: u32,
+    /// A command with its arguments, or else one key. Never empty.
+    pub words: Vec<Bytes>,
+}
+
+impl Message {
+    /// Roughly the memory that it takes, here and in a node.
+    pub(crate) fn size(&self) -> usize {
+        TXN_COMMAND_BYTES
+            + self
+                .words
+                .iter()
+                .map(|word| word.len() + size_of::<Bytes>())
+                .sum::<usize>()
+    }
+
+    pub(crate) fn is_one_of(&self, commands: &str) -> bool {
+        self.kind == Kind::Command
+            && commands
+                .split(' ')
+                .any(|name| self.words[0].eq_ignore_ascii_case(name.as_bytes()))
+    }
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Header {
+    /// Where the commit record begins.
+    pub lsn: Lsn,
+    pub time: Timestamp,
+    pub xid: u32,
+}
+
+/// What a slot delivers. Transactions come one after the other, and only when they have committed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Event {
+    Begin(Header),
+    Message(Message),
+    /// A command that was too large to be read.
+    Oversized,
+    /// With the end of the commit record.
+    Commit(Lsn),
+    /// How far PostgreSQL has read its WAL.
+    Progress(Lsn),
+}
+
+/// A SQL transaction, or a chunk of its invalidations.
+#[derive(Debug, Default)]
+pub(crate) struct Commit {
+    pub header: Header,
+    /// The [`Position::progress`](crate::position::Position::progress) once it is applied.
+    pub progress: (Lsn, u64),
+    pub messages: Vec<Message>,
+    pub size: usize,
+    /// Why its commands go to the dead letters.
+    pub failure: Option<String>,
+    /// Whether some of its commands were dropped.
+    pub is_oversized: bool,
+}
+
+impl Commit {
+    pub(crate) fn is_chunk(&self) -> bool {
+        self.progress.0 == self.header.lsn
+    }
+
+    pub(crate) fn has_commands(&self) -> bool {
+        self.messages.iter().any(|message| message.kind == Kind::Command)
+    }
+}
+
+/// A transaction whose messages are still arriving.
+#[derive(Default)]
+pub(crate) struct Collector {
+    commit: Commit,
+    /// The arguments of its commands, with their databases.
+    named: HashSet<(u32, Bytes)>,
+    /// The part of its size that may go ahead.
+    chunk_size: usize,
+    /// Its invalidations so far that may go ahead.
+    ahead: u64,
+    receipts: usize,
+}
+
+impl Collector {
+    pub(crate) fn new(header: Header) -> Collector {
+        let mut collector = Collector::default();
+        collector.commit.header = header;
+        collector
+    }
+
+    pub(crate) fn add(&mut self, mut message: Message) {
+        let (size, database) = (message.size(), message.database);
+        match message.kind {
+            Kind::Command => {
+                if self.commit.is_oversized
+                    || self.commit.size - self.chunk_size + size > TXN_MEMORY_BYTES_MAX
+                {
+                    return self.overflow();
+                }
+                if message.is_one_of(FORBIDDEN) {
+                    self.fail(format!(
+                        "{} can't be emitted, since it acts on the connection or the server",
+                        message.words[0].escape_ascii()
+                    ));
+                } else if message.words.iter().any(|word| word.starts_with(KEYS.as_bytes())) {
+                    self.fail(format!("keys that begin with {KEYS} are reserved for the relay"));
+                }
+                self.named
+                    .extend(message.words[1..].iter().map(|word| (database, word.clone())));
+            }
+            Kind::Receipt if self.receipts == RECEIPTS_MAX => {
+                return self.fail(format!("a transaction may have at most {RECEIPTS_MAX} receipts"));
+            }
+            Kind::Receipt => self.receipts += 1,
+            Kind::Invalidation | Kind::OrderedInvalidation => {
+                let key = &message.words[0];
+                // No cache entry can have such a name. In databases other than 0, names are 8 bytes shorter.
+                if key.len() + 8 * usize::from(database > 0) > KEY_BYTES_MAX
+                    || key.starts_with(KEYS.as_bytes())
+                {
+                    return;
+                }
+                if self.named.remove(&(database, key.clone())) && !mutant!(InvalidationOvertakes) {
+                    message.kind = Kind::OrderedInvalidation;
+                } else {
+                    self.chunk_size += size;
+                    self.ahead += 1;
+                }
+            }
+        }
+        self.commit.size += size;
+        self.commit.messages.push(message);
+    }
+
+    fn fail(&mut self, why: String) {
+        self.commit.failure.get_or_insert(why);
+    }
+
+    pub(crate) fn overflow(&mut self) {
+        self.commit.is_oversized = true;
+        self.named.clear();
+        self.fail(format!("the commands are too large for one transaction, whose limit is {TXN_MEMORY_BYTES_MAX} bytes of memory"));
+    }
+
+    /// Takes the invalidations out, if they have reached this size. Cache keys may vanish at any time, so they needn't wait for the rest.
+    pub(crate) fn take_chunk(&mut self, size: usize) -> Option<Commit> {
+        if self.chunk_size < size {
+            return None;
+        }
+        self.commit.size -= self.chunk_size;
+        let goes_ahead =
+            |message: &mut Message| message.kind == Kind::Invalidation || mutant!(CommandsInChunks);
+        Some(Commit {
+            header: self.commit.header,
+            progress: (self.commit.header.lsn, self.ahead),
+            messages: self.commit.messages.extract_if(.., goes_ahead).collect(),
+            size: std::mem::take(&mut self.chunk_size),
+            ..Commit::default()
+        })
+    }
+
+    /// `None` if there is nothing to apply.
+    pub(crate) fn finish(mut self, end: Lsn) -> Option<Commit> {
+        self.commit.progress = (end, 0);
+        Some(self.commit).filter(|commit| !commit.messages.is_empty() || commit.failure.is_some())
+    }
+}
