@@ -287,6 +287,49 @@ groups:
           description: "It loses entries when retention drops them. `XINFO GROUPS` names the group."
           runbook: docs/messaging.md#retention-and-lag
 
+      # Relays that have exited serve no metrics, so their names are remembered for a day.
+      - alert: QuoratePostgresRelayInactive
+        expr: >-
+          group by (job, name) (last_over_time(quorate_relay_active[1d]))
+          unless max by (job, name) (quorate_relay_active) == 1
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "No relay named {{ $labels.name }} is active"
+          description: "SQL commits don't reach the cluster, so cached values go stale and jobs wait. The relays' logs say why."
+          runbook: docs/runbook.md#sql-commits-dont-arrive
+
+      # The lag of a standby that is cut off grows too, although commits arrive.
+      - alert: QuoratePostgresRelayBehind
+        expr: max by (job, name) (quorate_relay_lag_seconds and max_over_time(quorate_relay_active[1m]) == 1) > 30
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "The relay {{ $labels.name }} is {{ $value | humanizeDuration }} behind PostgreSQL"
+          description: "Cached values may be that stale, and jobs start that late."
+          runbook: docs/runbook.md#sql-commits-dont-arrive
+
+      - alert: QuoratePostgresWalRetained
+        expr: max by (job, name) (quorate_relay_retained_wal_bytes) > 4 * 1024 * 1024 * 1024
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "The replication slot {{ $labels.name }} retains {{ $value | humanize1024 }}B of WAL"
+          description: "At max_slot_wal_keep_size, PostgreSQL invalidates the slot and waiting commands are lost. Without that limit, its disk fills."
+          runbook: docs/runbook.md#sql-commits-dont-arrive
+
+      - alert: QuoratePostgresDeadLetters
+        expr: max by (job, name) (quorate_relay_dead_letters) > 0
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The relay {{ $labels.name }} has {{ $value }} dead letters"
+          description: "These transactions have committed in PostgreSQL, but their commands have failed in the cluster."
+          runbook: docs/postgres.md#dead-letters
+
       - alert: QuorateClientsRefused
         expr: rate(quorate_client_connections_refused_total[5m]) > 0
         for: 5m

@@ -18,3 +18,8 @@ scrape_configs:
     # scheme: https
     # tls_config:
     #   ca_file: /etc/prometheus/quorate-authority.pem
+
+  # If you run `quorate relay --metrics`: all relays, including standbys. See docs/postgres.md.
+  # - job_name: quorate-relay
+  #   static_configs:
+  #     - targets: ["app1:7400", "app2:7400"]

@@ -24,7 +24,8 @@ from support.wait import wait_until
 DEPLOY = ROOT / "deploy"
 # Released before the conventions were kept.
 UNCONVENTIONAL = {"quorate_clock_off_milliseconds"}
-METRIC = re.compile(r"\b(?:quorate|process)_[a-z_]+")
+# relay.py checks the metrics of `quorate relay`.
+METRIC = re.compile(r"\b(?!quorate_relay_)(?:quorate|process)_[a-z_]+")
 
 
 def get(port, path, **parameters):
@@ -173,6 +174,33 @@ def only_a_cluster_without_any_backup_misses_one(_monitored: Monitored) -> None:
     })
 
 
+def relays_raise_one_alert_for_each_name(_monitored: Monitored) -> None:
+    series = {
+        'active{name="replaced",instance="1"}': "1x8 stale",
+        'active{name="replaced",instance="2"}': "0x9 1",
+        'active{name="waiting",instance="1"}': "0x10",
+        'active{name="waiting",instance="2"}': "0x10",
+        'active{name="exited"}': "1 stale",
+        'active{name="stuck"}': "1x10",
+        'active{name="burst"}': "1x10",
+        'active{name="replaced",instance="cut off"}': "0x10",
+        'lag_seconds{name="replaced",instance="cut off"}': "0+60x10",
+        'lag_seconds{name="stuck"}': "0+60x10",
+        'lag_seconds{name="burst"}': "0x9 40",
+        'retained_wal_bytes{name="much"}': f"{5 << 30}x10",
+        'retained_wal_bytes{name="little"}': f"{1 << 30}x10",
+        'dead_letters{name="failed"}': "1x10",
+        'dead_letters{name="handled"}': "1x9 0",
+    }
+    alerts = {"waiting": "RelayInactive", "exited": "RelayInactive", "stuck": "RelayBehind", "much": "WalRetained", "failed": "DeadLetters"}
+    expected = [{"labels": f'{{alertname="QuoratePostgres{alert}",name="{name}"}}', "value": 1} for name, alert in alerts.items()]
+    check_rules({
+        "interval": "1m",
+        "input_series": [{"series": f"quorate_relay_{name}", "values": values} for name, values in series.items()],
+        "promql_expr_test": [{"expr": 'count by (alertname, name) (ALERTS{alertstate="firing"})', "eval_time": "10m", "exp_samples": expected}],
+    })
+
+
 def check_rules(test: dict[str, object]) -> None:
     with tempfile.NamedTemporaryFile("w", suffix=".yml") as file:
         json.dump({"rule_files": [str(DEPLOY / "prometheus/alerts.yml")], "evaluation_interval": test["interval"], "tests": [test]}, file)
@@ -251,6 +279,7 @@ TESTS = (
     promtool_accepts_config_and_rules,
     bad_figures_raise_alerts,
     only_a_cluster_without_any_backup_misses_one,
+    relays_raise_one_alert_for_each_name,
     all_nodes_are_scraped,
     promtool_accepts_the_metrics,
     released_names_are_there,
