@@ -76,7 +76,7 @@ impl Batch {
         let key = message.words[0].clone();
         match self.commands.last_mut() {
             Some(last) if last.kind == Kind::Invalidation && last.database == message.database => {
-                last.words.push(key)
+                last.words.push(key);
             }
             _ => self.push(Kind::Invalidation, message.database, vec!["DEL".into(), key]),
         }

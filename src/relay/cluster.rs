@@ -63,10 +63,15 @@ impl Cluster {
 
     pub(crate) async fn position(&self) -> Result<Option<Position>> {
         let key = self.name.position_key();
-        Ok(ask(&key, self.client.get(&key))
-            .await?
-            .as_deref()
-            .and_then(Position::parse))
+        let unreadable = || {
+            Error::Fatal(format!(
+                "the position in {key} is unreadable. Find out what has overwritten it, delete it, and run `quorate relay resume`"
+            ))
+        };
+        let value = ask(&key, self.client.get(&key)).await?;
+        value
+            .map(|value| Position::parse(&value).ok_or_else(unreadable))
+            .transpose()
     }
 
     pub(crate) async fn dead_letters(&self) -> Result<u64> {

@@ -68,10 +68,10 @@ END $$;
 
 -- The trigger of all rules. Its arguments are the template, the database, and the results of parse_template.
 --
--- format() prints values by their types' output functions. A cast or a row security policy could run code of the table's owner with this
--- function's rights. The other settings make a key independent of the writer's session.
+-- It must run no code of the table's owner, which would get this function's rights. So it doesn't query the table, and prints values by
+-- format() instead of casts. The settings make a key independent of the writer's session.
 CREATE OR REPLACE FUNCTION quorate.on_change() RETURNS trigger
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET row_security = off
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
 SET TimeZone = 'UTC' SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET bytea_output = 'hex' SET extra_float_digits = 1 AS $$
 DECLARE
     key_sql CONSTANT text := 'CASE WHEN num_nulls($1%1$s) = 0 THEN convert_to(format($1%1$s), ''UTF8'') END';
@@ -81,19 +81,20 @@ DECLARE
     old_key bytea;
     new_key bytea;
 BEGIN
-    FOREACH column_name IN ARRAY TG_ARGV[3]::text[] LOOP
-        old_columns := old_columns || format(CASE TG_OP WHEN 'TRUNCATE' THEN ', %I' ELSE ', ($2).%I' END, column_name);
-        new_columns := new_columns || format(', ($3).%I', column_name);
-    END LOOP;
     IF TG_OP = 'TRUNCATE' THEN
-        FOR old_key IN EXECUTE format('SELECT DISTINCT %s FROM %s', format(key_sql, old_columns), TG_RELID::regclass) USING TG_ARGV[2] LOOP
-            CONTINUE WHEN old_key IS NULL;
-            PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[old_key]);
-        END LOOP;
+        PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[convert_to(key, 'UTF8')])
+            FROM unnest(current_setting('quorate.truncated_keys')::text[]) key;
+        PERFORM set_config('quorate.truncated_keys', '', true);
         RETURN NULL;
     END IF;
     -- This block writes nothing, so its subtransaction needs no id.
     BEGIN
+        FOREACH column_name IN ARRAY TG_ARGV[3]::text[] LOOP
+            -- Raises if there is no such column, in which case (row).name would call a function of that name.
+            PERFORM has_column_privilege(TG_RELID, column_name, 'SELECT');
+            old_columns := old_columns || format(', ($2).%I', column_name);
+            new_columns := new_columns || format(', ($3).%I', column_name);
+        END LOOP;
         EXECUTE format('SELECT %s, %s', format(key_sql, old_columns), format(key_sql, new_columns))
             INTO old_key, new_key USING TG_ARGV[2], OLD, NEW;
     EXCEPTION WHEN undefined_column THEN
@@ -108,6 +109,29 @@ BEGIN
         PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[new_key]);
     END IF;
     RETURN NULL;
+END $$;
+
+-- Runs just before on_change at a TRUNCATE, with the same arguments, and leaves the table's keys for it. It has only the writer's rights,
+-- since planning a query can run code of the table's owner.
+CREATE OR REPLACE FUNCTION quorate.before_truncate() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET TimeZone = 'UTC' SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET bytea_output = 'hex' SET extra_float_digits = 1 AS $$
+DECLARE
+    keys_max CONSTANT int := 5000000;
+    columns text := (SELECT string_agg(format(', %I', name), '') FROM unnest(TG_ARGV[3]::text[]) name);
+    keys text[];
+BEGIN
+    EXECUTE format('SELECT ARRAY(SELECT DISTINCT format($1%1$s) COLLATE "C" FROM %2$s "{row}" WHERE num_nulls($1%1$s) = 0 LIMIT $2)',
+        columns, TG_RELID::regclass) INTO keys USING TG_ARGV[2], keys_max + 1;
+    IF cardinality(keys) > keys_max THEN
+        RAISE program_limit_exceeded USING MESSAGE = format('there are more than %s', keys_max);
+    END IF;
+    PERFORM set_config('quorate.truncated_keys', keys::text, true);
+    RETURN NULL;
+EXCEPTION WHEN undefined_column OR insufficient_privilege OR program_limit_exceeded THEN
+    RAISE USING ERRCODE = SQLSTATE,
+        MESSAGE = format('quorate: TRUNCATE cannot read the keys of the rule %L of table %s: %s', TG_ARGV[0], TG_RELID::regclass, SQLERRM),
+        HINT = 'Use DELETE, or remove the rule with quorate.stop_invalidating().';
 END $$;
 
 -- Turns 'user:{id}' into the pattern 'user:%s' and the columns {id}.
@@ -146,30 +170,26 @@ CREATE OR REPLACE FUNCTION quorate.invalidate("table" regclass, key_template tex
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     trigger_name text := format('quorate_%s_%s', left(encode(sha256(convert_to(key_template, 'UTF8')), 'hex'), 16), database);
-    definer regrole := (SELECT proowner FROM pg_proc WHERE oid = 'quorate.on_change'::regproc);
     parsed record;
     member record;
-    action text;
-    column_name text;
+    arguments text;
 BEGIN
     IF (key_template <> '' AND database BETWEEN 0 AND 16383) IS NOT TRUE
         OR NOT EXISTS (SELECT FROM pg_class WHERE oid = "table" AND relkind IN ('r', 'p')) THEN
         RAISE invalid_parameter_value USING MESSAGE = 'quorate: a rule needs a table, a key template, and a database from 0 to 16383';
     END IF;
     parsed := quorate.parse_template("table", key_template);
-    action := format('EXECUTE FUNCTION quorate.on_change(%L, %L, %L, %L)', key_template, database, parsed.pattern, parsed.columns);
+    arguments := format('%L, %L, %L, %L', key_template, database, parsed.pattern, parsed.columns);
     FOR member IN SELECT oid::regclass AS id, relispartition FROM pg_class WHERE oid IN (SELECT quorate.family("table")) LOOP
         -- PostgreSQL copies row triggers to partitions, also to later ones, but not those for TRUNCATE.
         IF member.id = "table" OR NOT member.relispartition THEN
-            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s FOR EACH ROW %s',
-                trigger_name, member.id, action);
+            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s
+                FOR EACH ROW EXECUTE FUNCTION quorate.on_change(%s)', trigger_name, member.id, arguments);
         END IF;
-        EXECUTE format('CREATE OR REPLACE TRIGGER %I BEFORE TRUNCATE ON %s %s', trigger_name || '_truncate', member.id, action);
-        FOREACH column_name IN ARRAY parsed.columns LOOP
-            CONTINUE WHEN has_column_privilege(definer, member.id, column_name, 'SELECT');
-            RAISE NOTICE 'quorate: granting % the right to read column % of %, to find the keys at a TRUNCATE', definer, column_name, member.id;
-            EXECUTE format('GRANT SELECT (%I) ON %s TO %s', column_name, member.id, definer);
-        END LOOP;
+        -- Triggers fire in the order of their names.
+        EXECUTE format('CREATE OR REPLACE TRIGGER %1$I BEFORE TRUNCATE ON %3$s EXECUTE FUNCTION quorate.before_truncate(%4$s);
+            CREATE OR REPLACE TRIGGER %2$I BEFORE TRUNCATE ON %3$s EXECUTE FUNCTION quorate.on_change(%4$s)',
+            trigger_name || '_read', trigger_name || '_send', member.id, arguments);
     END LOOP;
 END $$;
 
@@ -188,7 +208,8 @@ DECLARE
     one record;
 BEGIN
     FOR one IN SELECT tgname, tgrelid FROM pg_trigger
-        WHERE tgfoid = 'quorate.on_change'::regproc AND tgparentid = 0 AND tgrelid IN (SELECT quorate.family("table"))
+        WHERE tgfoid IN ('quorate.on_change'::regproc, 'quorate.before_truncate'::regproc)
+            AND tgparentid = 0 AND tgrelid IN (SELECT quorate.family("table"))
             AND position(convert_to(key_template, getdatabaseencoding()) || decode('00', 'hex') IN tgargs) = 1
     LOOP
         EXECUTE format('DROP TRIGGER %I ON %s', one.tgname, one.tgrelid::regclass);
@@ -206,10 +227,10 @@ BEGIN
         RAISE 'role "%" does not exist. Create it, or correct --allow', role_name;
     END IF;
     EXECUTE format('GRANT USAGE ON SCHEMA quorate TO %1$I; GRANT SELECT ON quorate.rules TO %1$I;
-        GRANT EXECUTE ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change,
+        GRANT EXECUTE ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
 END $$;
 
 REVOKE ALL ON quorate.secret, quorate.relays FROM PUBLIC;
-REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change,
+REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
     quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow FROM PUBLIC;

@@ -9,8 +9,8 @@
 //! The cluster stores how far the WAL has been applied, and changes that position in the same transaction as the data. The slot is
 //! confirmed only afterwards. So a crash leads to redeliveries, which the position tells from new commits.
 //!
-//! `position`, `commit`, `queue` and `batch` decide without I/O, and `simulation` tests them. `session` drives them while this relay has the
-//! slot, `run` gets it again after failures, and `setup` has the one-off commands.
+//! `position`, `commit`, `queue` and `batch` decide without I/O, and `simulation` tests them. `session` drives them while this relay has
+//! the slot, `run` gets it again after failures, and `setup` has the one-off commands.
 
 #![warn(unreachable_pub)]
 

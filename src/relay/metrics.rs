@@ -16,6 +16,7 @@ use crate::postgres::slot::Slot;
 
 /// The lag is measured every second. If that stops for this long, the time since then counts as lag.
 const OUTDATED: Duration = Duration::from_secs(2);
+const LONG_LAG: Duration = Duration::from_secs(10);
 
 pub(crate) struct Metrics {
     pub is_active: bool,
@@ -24,6 +25,7 @@ pub(crate) struct Metrics {
     retries: u64,
     lag: Duration,
     lag_measured: Instant,
+    is_behind: bool,
     lag_bytes: u64,
     retained_bytes: u64,
     /// The last state that was logged.
@@ -39,6 +41,7 @@ impl Metrics {
             retries: 0,
             lag: Duration::ZERO,
             lag_measured: Instant::now(),
+            is_behind: false,
             lag_bytes: 0,
             retained_bytes: 0,
             state: String::new(),
@@ -69,9 +72,22 @@ impl Metrics {
         }
     }
 
-    fn render(&self, relay: &Name) -> String {
+    fn lag(&self) -> Duration {
         let unmeasured = Some(self.lag_measured.elapsed()).filter(|time| *time > OUTDATED);
-        let lag = self.lag + unmeasured.unwrap_or_default();
+        self.lag + unmeasured.unwrap_or_default()
+    }
+
+    /// Logs when the lag has become long, and when that is over.
+    pub(crate) fn explain_lag(&mut self, cause: &str) {
+        let is_behind = self.lag() > LONG_LAG;
+        match (std::mem::replace(&mut self.is_behind, is_behind), is_behind) {
+            (false, true) => tracing::warn!("more than {LONG_LAG:?} behind: {cause}"),
+            (true, false) => tracing::info!("less than {LONG_LAG:?} behind again"),
+            _ => {}
+        }
+    }
+
+    fn render(&self, relay: &Name) -> String {
         let metric = |name: &str, value: &dyn Display, help: &str| {
             let kind = if name.ends_with("_total") {
                 "counter"
@@ -88,7 +104,7 @@ impl Metrics {
             ),
             metric(
                 "quorate_relay_lag_seconds",
-                &lag.as_secs_f64(),
+                &self.lag().as_secs_f64(),
                 "Age of the oldest commit that may be waiting.",
             ),
             metric(

@@ -69,7 +69,8 @@ impl Position {
 
     pub(crate) fn diverged(&self) -> Error {
         Error::Gap(format!(
-            "the cluster has applied WAL up to {} of timeline {}, which is not in PostgreSQL's history: PostgreSQL was restored, or has failed over to a standby that was behind",
+            "the cluster has applied WAL up to {} of timeline {}, which is not in PostgreSQL's history: PostgreSQL was \
+             restored, or has failed over to a standby that was behind",
             self.lsn, self.timeline
         ))
     }
@@ -105,11 +106,16 @@ impl History {
     /// progress causes no false alarm.
     pub(crate) fn check(&self, confirmed: Lsn, stored: Option<Position>) -> Result<Position> {
         let Some(stored) = stored else {
-            return Err(Error::Gap("there is a gap: the cluster has no position for this relay, so it was emptied or restored, or is the wrong one".into()));
+            return Err(Error::Gap(
+                "there is a gap: the cluster has no position for this relay, \
+                 so it was emptied or restored, or is the wrong one"
+                    .into(),
+            ));
         };
         if stored.system != self.system {
             return Err(Error::Gap(format!(
-                "the cluster's position is from another PostgreSQL system ({}, not {}). Check the URL, and give each database its own --name",
+                "the cluster's position is from another PostgreSQL system ({}, not {}). Check the URL, and give each \
+                 database its own --name",
                 stored.system, self.system
             )));
         }
@@ -118,7 +124,8 @@ impl History {
         }
         if confirmed > stored.lsn && !mutant!(GapIgnored) {
             return Err(Error::Gap(format!(
-                "there is a gap: the cluster has the commits up to {}, but the slot continues at {confirmed}. The cluster was restored, or something else has advanced the slot",
+                "there is a gap: the cluster has the commits up to {}, but the slot continues at {confirmed}. The cluster \
+                 was restored, or something else has advanced the slot",
                 stored.lsn
             )));
         }

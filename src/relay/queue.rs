@@ -110,8 +110,8 @@ impl Queue {
             .map_or(self.received, |commit| commit.header.lsn)
     }
 
-    /// What PostgreSQL may forget. It is never more than the cluster has stored, not even if the WAL between has no commands. So a slot that
-    /// is ahead of the cluster always means a gap.
+    /// What PostgreSQL may forget. It is never more than the cluster has stored, not even if the WAL between has no commands. So a slot
+    /// that is ahead of the cluster always means a gap.
     pub(crate) fn confirmable(&self) -> Lsn {
         if mutant!(ConfirmsUnstored) {
             return self.finished();
@@ -226,7 +226,7 @@ impl Queue {
             Outcome::Failed(why) => match self.commits.front_mut() {
                 // It has failed alone, on the data that all earlier commits have left.
                 Some(commit) if batch.count > 0 && commit.failure.is_none() && commit.has_commands() => {
-                    commit.failure = Some(why)
+                    commit.failure = Some(why);
                 }
                 // Going on without invalidations or a dead letter would lose them silently.
                 _ => {

@@ -37,8 +37,8 @@ async fn advice(postgres: &mut Connection) -> Result<(&'static str, &'static str
     Ok((ALTER_SYSTEM, ALTER_ROLE))
 }
 
-/// Fails with all that is missing, so that one restart is enough.
-pub(crate) async fn check(postgres: &mut Connection, has_slot: bool) -> Result<()> {
+/// What must be true in a `SELECT`, and what to say if it isn't.
+async fn conditions(postgres: &mut Connection, has_slot: bool) -> Result<Vec<(&'static str, String)>> {
     let (wal, grant) = advice(postgres).await?;
     let names = postgres
         .query("SELECT quote_ident(current_user), quote_ident(current_database())")
@@ -75,12 +75,27 @@ pub(crate) async fn check(postgres: &mut Connection, has_slot: bool) -> Result<(
     ];
     if !has_slot {
         required.extend([
-            ("count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots", "No replication slot is free. Raise max_replication_slots and restart, or drop an unused slot".into()),
-            ("count(*) + 2 <= current_setting('max_wal_senders')::int FROM pg_stat_replication", "A relay needs two free WAL senders, and each standby relay one. Raise max_wal_senders and restart".into()),
+            (
+                "count(*) < current_setting('max_replication_slots')::int FROM pg_replication_slots",
+                "No replication slot is free. Raise max_replication_slots and restart, \
+                 or drop an unused slot"
+                    .into(),
+            ),
+            (
+                "count(*) + 2 <= current_setting('max_wal_senders')::int FROM pg_stat_replication",
+                "A relay needs two free WAL senders, and each standby relay one. \
+                 Raise max_wal_senders and restart"
+                    .into(),
+            ),
         ]);
     }
+    Ok(required)
+}
+
+/// Fails with all that is missing, so that one restart is enough.
+pub(crate) async fn check(postgres: &mut Connection, has_slot: bool) -> Result<()> {
     let mut missing = Vec::new();
-    for (condition, problem) in required {
+    for (condition, problem) in conditions(postgres, has_slot).await? {
         if !postgres.query(&format!("SELECT {condition}")).await?.is(0) {
             missing.push(problem);
         }

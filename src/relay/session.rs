@@ -1,9 +1,9 @@
-//! The time in which this relay holds the slot. One loop talks to the stream and one to the cluster, so that PostgreSQL hears from the relay
-//! while the cluster is slow, and the next batch gathers while one is in flight.
+//! The time in which this relay holds the slot. One loop talks to the stream and one to the cluster, so that PostgreSQL hears from the
+//! relay while the cluster is slow, and the next batch gathers while one is in flight.
 //!
 //! If `synchronous_standby_names` matches the relay, as `*` does, a confirmation on the stream would make it a synchronous standby: commits
-//! would wait for the relay, which waits for them to be visible. PostgreSQL never chooses a standby that has confirmed nothing. So the relay
-//! then ends its stream from time to time, and advances the slot by SQL.
+//! would wait for the relay, which waits for them to be visible. PostgreSQL never chooses a standby that has confirmed nothing. So the
+//! relay then ends its stream from time to time, and advances the slot by SQL.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -145,6 +145,10 @@ impl Session<'_> {
             // PostgreSQL is behind with decoding. Without a measurement, the lag grows.
             None => {}
         }
+        metrics.explain_lag(match queue.oldest() {
+            Some(_) => "commits wait for the cluster, or for a synchronous standby to make them visible",
+            None => "waiting for PostgreSQL to send its WAL. See pg_stat_replication",
+        });
     }
 
     async fn apply(&self, cluster: &mut Cluster) -> Result<Infallible> {

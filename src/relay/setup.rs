@@ -40,7 +40,8 @@ impl Relay {
         // The order is schema, slot, position. So an interrupted installation leaves none of them without those before it.
         if is_new && (has_slot && !postgres.has_schema().await? || has_position && !has_slot) {
             return Err(Error::Fatal(format!(
-                "a slot or position named '{name}' exists already, from another PostgreSQL system or an earlier installation. Choose another --name, or remove it with `quorate relay uninstall`"
+                "a slot or position named '{name}' exists already, from another PostgreSQL system or an earlier \
+                 installation. Choose another --name, or remove it with `quorate relay uninstall`"
             )));
         }
         postgres
@@ -76,7 +77,8 @@ impl Relay {
             .is(0)
         {
             tracing::warn!(
-                "this database has relays with other names, too (table quorate.relays). Each name gets all commands, so each needs its own cluster"
+                "this database has relays with other names, too (table quorate.relays). Each name gets all commands, so each \
+                 needs its own cluster"
             );
         }
         Ok(format!(
@@ -143,7 +145,8 @@ impl Relay {
         }
         cluster.replace(stored, Some(history.at(lsn, slot.now))).await?;
         Ok(format!(
-            "the relay '{name}' continues at {lsn}. Start it again.\nCache keys may be stale: delete those of the view quorate.rules, or flush the cache's database. Compare queues with their tables, since emitted commands may be lost."
+            "the relay '{name}' continues at {lsn}. Start it again.\nCache keys may be stale: delete those of the view \
+             quorate.rules, or flush the cache's database. Compare queues with their tables, since emitted commands may be lost."
         ))
     }
 

@@ -10,7 +10,7 @@ BEGIN
     END IF;
     DROP PUBLICATION IF EXISTS quorate;
     DROP VIEW quorate.rules;
-    DROP FUNCTION quorate.on_change CASCADE;
+    DROP FUNCTION quorate.on_change, quorate.before_truncate CASCADE;
     DROP FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.parse_template,
         quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow;
     DROP TABLE quorate.secret, quorate.relays;

@@ -59,7 +59,8 @@ pub(super) fn broken(address: &str, error: &io::Error) -> Error {
         .and_then(|cause| cause.downcast_ref::<rustls::Error>())
     {
         Some(why) => Error::Refused(format!(
-            "TLS with PostgreSQL at {address} failed: {why}. Check sslmode, sslrootcert and sslcert, and that the server's certificate names this host"
+            "TLS with PostgreSQL at {address} failed: {why}. Check sslmode, sslrootcert and sslcert, and that the server's \
+             certificate names this host"
         )),
         None => Error::Temporary(format!(
             "no connection to PostgreSQL at {address}: {error}. Check that it runs there"

@@ -89,7 +89,7 @@ impl Connection {
         loop {
             match connection.exchange().await? {
                 Message::AuthenticationCleartextPassword => {
-                    frontend::password_message(password()?, &mut connection.output)?
+                    frontend::password_message(password()?, &mut connection.output)?;
                 }
                 Message::AuthenticationMd5Password(body) => {
                     let hash = md5_hash(url.user.as_bytes(), password()?, body.salt());
