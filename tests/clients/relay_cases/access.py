@@ -129,6 +129,8 @@ def test_only_allowed_roles_emit_but_all_writers_invalidate(t: Fixture) -> None:
     clerk = t.connect("clerk")
     for call in ("emit('DEL', 'jobs')", "emit_to(0, 'DEL', 'jobs')", "emit_bytes(0, 'DEL', 'jobs')", "receipt()", "invalidate('users', 'jobs')"):
         raises(psycopg.errors.InsufficientPrivilege, "permission denied", partial(clerk.execute, f"SELECT quorate.{call}"))
+    raises(psycopg.DatabaseError, "quorate: ", partial(clerk.execute, "TRUNCATE users"))
+    t.sql("GRANT SELECT (id) ON users TO clerk")
     for statement in ("INSERT INTO users VALUES (1)", "TRUNCATE users"):
         t.cache.set("user:1", "cached")
         clerk.execute(statement)
