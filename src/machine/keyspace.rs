@@ -316,8 +316,8 @@ impl Keyspace {
         if arrangement.is_unchanged() {
             return;
         }
-        self.remove_reserved(arrangement);
         let feeds = self.capture_arrangement(arrangement);
+        self.remove_reserved(arrangement);
         let mut before = std::mem::take(&mut self.others);
         before.insert(0, std::mem::take(&mut self.first));
         // Snapshots leave out databases without keys, so only some replicas have them.

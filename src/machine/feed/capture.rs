@@ -128,6 +128,13 @@ impl Keyspace {
             .collect()
     }
 
+    /// Tells consumers to delete a key, which they may not have.
+    pub(crate) fn capture_deletion(&mut self, key: &Bytes) {
+        if self.queues.want(key) {
+            self.open.changes.push(Change::of_key(key, "DEL", Vec::new()));
+        }
+    }
+
     /// What a key would have after [`Keyspace::arrange`], which leaves feeds where they are.
     pub(crate) fn get_after(&self, arrangement: &Arrangement, key: &[u8]) -> Option<Stored<'_>> {
         let (database, name) = split(key);

@@ -42,9 +42,17 @@ impl Keyspace {
         keys
     }
 
+    /// Feeds get the changes of whole databases first. After those, a consumer may have a key in either place, so both are deleted.
     pub(super) fn remove_reserved(&mut self, arrangement: &Arrangement) {
         for key in self.reserved(arrangement) {
-            self.remove(&key);
+            let (number, name) = split(&key);
+            let removed = self
+                .database_mut(number)
+                .and_then(|database| database.remove(name));
+            self.garbage.add(removed.flatten());
+            for place in moved(&key, arrangement).iter().chain([&key]) {
+                self.capture_deletion(place);
+            }
         }
     }
 }

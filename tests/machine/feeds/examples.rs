@@ -364,6 +364,27 @@ fn a_consumer_has_reserved_keys_once_after_flushes_and_swaps() {
     assert_eq!(cluster.at(owner).run("LLEN {quorate}:k"), int(4));
 }
 
+/// Such as a Redis replica.
+#[test]
+fn a_consumer_that_swaps_reserved_keys_is_told_to_move_them_back() {
+    let (mut cluster, mut merging) = Cluster::with(of_all_keys());
+    cluster.at(cluster.owner(b"{quorate}:k")).run("SET {quorate}:k 1");
+    cluster.commit_everywhere(1, 0, "SWAPDB 0 1");
+    merging.catch_up(&mut cluster);
+    let entries = cluster.entries();
+    let swap = entries
+        .iter()
+        .map(|entry| &entry.fields["changes"])
+        .find(|it| it.contains("SWAPDB"));
+    let changes: Vec<serde_json::Value> =
+        serde_json::from_str(swap.expect("it is in the feed")).expect("JSON");
+    let steps: Vec<_> = changes
+        .iter()
+        .map(|it| format!("{} {}", it["op"].as_str().expect("a name"), it["db"]))
+        .collect();
+    assert_eq!(steps, ["SWAPDB 0", "DEL 1", "DEL 0", "SET 0"]);
+}
+
 #[test]
 fn a_transaction_that_writes_a_feed_and_swaps_its_database_makes_no_second_feed() {
     let (mut cluster, mut merging) = Cluster::with(of_all_keys());
