@@ -1,10 +1,10 @@
 //! Queues and locks beside a cache: `never-evict`.
 
 use super::digests::assert_equal;
-use super::eviction::{LIMIT, OOM, TIMEOUT, VALUE, fill, memory, number, start};
+use super::eviction::{LIMIT, OOM, TIMEOUT, fill, memory, number, start};
 use test_support::admin_port::metric;
 use test_support::wait::eventually;
-use test_support::wire::{Client, Reply};
+use test_support::wire::{Client, Reply, words};
 
 fn call(client: &mut Client, text: &str) -> Reply {
     client
@@ -29,7 +29,8 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
         protect(&mut cache, "1 bull:*").is_ok().then_some(())
     });
     assert!(call(&mut queue, "SELECT 1").is_ok());
-    let pages = 10 * LIMIT as usize / VALUE / ROUNDS;
+    let page = "p".repeat(16 << 10);
+    let pages = 10 * LIMIT as usize / page.len() / ROUNDS;
     for round in 0..ROUNDS {
         if round == ROUNDS / 4 {
             nodes.start_node(3);
@@ -45,10 +46,13 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
                 .is_some()
         );
         let jobs = 20 * round..20 * (round + 1);
+        let sets: Vec<_> = (0..pages)
+            .map(|n| words(&["SET", &format!("page:{round}:{n}"), &page]))
+            .collect();
         let replies = [
             fill(&mut queue, "job:", jobs.clone()),
             fill(&mut cache, "bull:", jobs),
-            fill(&mut cache, "page:", pages * round..pages * (round + 1)),
+            cache.pipeline(&sets).expect("the cluster is up"),
         ];
         assert_eq!(replies.iter().flatten().find(|reply| !reply.is_ok()), None);
     }
@@ -65,7 +69,7 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
             Reply::Nil
         );
     }
-    assert!(number(&memory(&nodes, 1), "evicted") > 36_000);
+    assert!(number(&memory(&nodes, 1), "evicted") > 2300);
     assert_equal(&nodes);
 }
 
