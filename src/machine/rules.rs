@@ -127,8 +127,8 @@ impl Rules {
     pub const LOANS: Rules = Rules::RELEASE_0_3;
     /// The native form of values, the feed of standbys, and their commands. Of the same release as [`Rules::RELEASE_0_3`].
     pub const STANDBYS: Rules = Rules::RELEASE_0_3;
-    /// All nodes know the setting `never-evict`, and reserved keys are not flushed or swapped. Of the same release as
-    /// [`Rules::RELEASE_0_3`].
+    /// All nodes know the setting `never-evict`, reserved keys are not flushed or swapped, and short ones can be updated in a full memory.
+    /// Of the same release as [`Rules::RELEASE_0_3`].
     pub const PROTECTED_KEYS: Rules = Rules::RELEASE_0_3;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_3;

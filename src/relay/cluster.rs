@@ -153,7 +153,8 @@ impl Cluster {
             }
             // Last, so that no command can remove the position, and the connection returns to the pool in database 0.
             select(&mut tx, &mut selected, 0);
-            tx.set(key, batch.next.to_string());
+            // With XX, this works in a full memory, so that deletions go on and PostgreSQL can free its WAL.
+            tx.command(["SET", key, &batch.next.to_string(), "XX"]);
             tx.commit(())
         };
         match (self.client.transaction(body).await, found.get()) {

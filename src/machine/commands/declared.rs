@@ -5,8 +5,20 @@ use bytes::Bytes;
 use super::events::Event;
 use super::table::declared;
 use super::table::spec::{Access, Replies};
-use super::{Across, Command, Expiry, FeedCommand, Memcached, Memory, Role, SetReply, Spec, Tag};
+use super::{
+    Across, Command, Expiry, FeedCommand, Memcached, Memory, Role, SetCommand, SetCondition, SetReply, Spec,
+    Tag,
+};
 use crate::Rules;
+use quorate_base::database::split;
+use quorate_base::protection::is_reserved;
+
+/// Whether it gives an existing reserved key a short value. A tool must be able to record its progress when memory is full, or it couldn't
+/// even delete keys.
+fn updates_reserved_key(set: &SetCommand) -> bool {
+    const BYTES_MAX: usize = 128;
+    set.condition == SetCondition::IfPresent && set.value.len() <= BYTES_MAX && is_reserved(split(&set.key).1)
+}
 
 /// How large the reply to a command can be, whatever its keys hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -111,6 +123,7 @@ impl Command {
         match self {
             Command::Put { value, .. } => value.is_some(),
             Command::Memcached(memcached) => memcached.grows(),
+            Command::Set(set) if rules >= Rules::PROTECTED_KEYS && updates_reserved_key(set) => false,
             Command::Redo(redo) => redo.commands.iter().any(|command| command.grows_under(rules)),
             Command::Call(call) if rules >= Rules::ROOM && call.role() == frees => false,
             _ => matches!(self.memory(), Some(Memory::Grows | Memory::Amplifies)),

@@ -92,6 +92,15 @@ def test_full_memory_delays_commits_but_not_a_shutdown_of_postgres(t: Fixture) -
     equal((t.cache.strlen("large"), t.jobs(), t.dead_letters()), (2**21, ["waiting"], []))
 
 
+def test_deletions_are_applied_in_a_full_memory(t: Fixture) -> None:
+    t.start()
+    t.cache.mset({"ballast": "x" * 2**21, "page": "old"})
+    t.limit_memory(2**20)
+    t.emit("DEL", "page")
+    wait_until("the page is deleted", lambda: not t.cache.exists("page"))
+    t.limit_memory(0)
+
+
 def test_a_backlog_stays_in_postgres(t: Fixture) -> None:
     relay = t.start()
     t.limit_memory(2**20)
