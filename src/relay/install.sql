@@ -32,7 +32,12 @@ BEGIN
         RAISE null_value_not_allowed USING
             MESSAGE = format('quorate: word %s of the command is NULL. Use coalesce() for a default', array_position(words, NULL));
     END IF;
-    SELECT prefix INTO STRICT secret_prefix FROM quorate.secret;
+    SELECT prefix INTO secret_prefix FROM quorate.secret;
+    IF NOT FOUND THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'quorate: the table quorate.secret is empty, as after loading a schema without its data. Run `quorate relay install`',
+            HINT = 'To discard commands in a test database without a relay, run: INSERT INTO quorate.secret VALUES (gen_random_uuid())';
+    END IF;
     -- Behind its header of 20 bytes, the binary form of an array has each element behind its length.
     PERFORM pg_logical_emit_message(true, secret_prefix,
         kind || int4send(database) || int4send(cardinality(words)) || substr(array_send(words), 21));

@@ -15,8 +15,12 @@ use crate::{Relay, requirements};
 
 /// A new slot waits for all open transactions. PostgreSQL gives up a little earlier, so that nothing happens after an error.
 const TIMEOUT: Duration = Duration::from_secs(65);
+/// Replaces the timeouts of the role or database, which would end that wait. `transaction_timeout` is new in PostgreSQL 17.
+///
 /// The lock keeps these commands from running at the same time. Its number is "quorate" in ASCII.
-const BEGIN: &str = "SET statement_timeout = '60s'; SELECT pg_advisory_lock(x'71756f72617465'::bigint)";
+const BEGIN: &str = "SET statement_timeout = '60s'; \
+    SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('lock_timeout', 'transaction_timeout'); \
+    SELECT pg_advisory_lock(x'71756f72617465'::bigint)";
 
 impl Relay {
     async fn administer(&self) -> Result<Connection> {
@@ -88,7 +92,13 @@ impl Relay {
 
     async fn create_slot(&self, postgres: &mut Connection) -> Result<()> {
         tracing::info!("creating the slot, which waits up to a minute for open transactions to end");
-        let sql = "SELECT pg_create_logical_replication_slot($1, 'pgoutput')";
+        let has_failover = "SELECT current_setting('server_version_num')::int >= 170000";
+        // Standbys copy only slots with this flag. A copy that doesn't fit the position is a gap, like any other slot.
+        let sql = if postgres.query(has_failover).await?.is(0) {
+            "SELECT pg_create_logical_replication_slot($1, 'pgoutput', failover => true)"
+        } else {
+            "SELECT pg_create_logical_replication_slot($1, 'pgoutput')"
+        };
         postgres.query_with(sql, &self.name.0).await.map(drop)
     }
 

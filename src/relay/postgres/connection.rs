@@ -181,7 +181,11 @@ impl Connection {
             "42501" => Error::Refused(format!(
                 "{said}. Use the same role for `quorate relay install` and the relay"
             )),
-            "42704" => Error::Refused(format!("{said}. `quorate relay install` checks the installation")),
+            // Before PostgreSQL 18, a slot can't pass rows that were written while its publication was missing.
+            "42704" => Error::Refused(format!(
+                "{said}. If the publication was dropped, as by pg_restore --clean, stop the relays and run `quorate relay install`, \
+                 pg_drop_replication_slot() and `quorate relay resume`. Commands since the drop are lost"
+            )),
             _ => Error::Temporary(said),
         })
     }

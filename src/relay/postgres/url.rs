@@ -72,7 +72,9 @@ fn parameters(text: &str) -> Result<BTreeMap<&str, String>, String> {
     let known = PARAMETERS.map(|(name, _)| name);
     for pair in query.split_terminator('&') {
         let (name, value) = pair.split_once('=').ok_or("write parameters as NAME=VALUE")?;
-        if !known.contains(&name) {
+        if name == "channel_binding" {
+            return Err("channel_binding is not supported. Remove it, and authenticate the server with sslmode=verify-full".into());
+        } else if !known.contains(&name) {
             return Err(format!(
                 "unknown parameter '{name}'. Use only {}",
                 known.join(", ")

@@ -1,7 +1,12 @@
 """`install` with its advice, `uninstall`, and bad arguments."""
 
+from concurrent.futures import ThreadPoolExecutor
+
+import psycopg
+
 from relay_cases.fixture import Fixture, mentions
-from support.expect import equal
+from support.expect import equal, raises
+from support.postgres import program
 from support.wait import wait_until
 
 
@@ -18,6 +23,57 @@ def test_installing_again_keeps_rules_and_waiting_commits(t: Fixture) -> None:
     t.catch_up()
     equal((t.jobs(), t.cache.get("user:1")), (["waiting"], None))
     equal(t.sql("SELECT array_agg(extname::text) FROM pg_extension"), ["plpgsql"])
+
+
+def test_install_waits_for_a_transaction_despite_the_databases_timeouts(t: Fixture) -> None:
+    writer = t.connect()
+    for setting in t.sql("SELECT array_agg(name) FROM pg_settings WHERE name ~ '^(lock|statement|transaction)_timeout'"):
+        t.sql(f"ALTER DATABASE {t.name} SET {setting} = '1s'")
+    has_waited = "SELECT count(*) FROM pg_locks WHERE waitstart < now() - interval '1.5s'"
+    with ThreadPoolExecutor() as threads, writer.transaction():
+        writer.execute("CREATE TABLE users (id int)")
+        install = threads.submit(t.run, "install")
+        wait_until("the timeouts have passed", lambda: install.done() or t.sql(has_waited))
+    mentions(install.result(), "is installed")
+
+
+def test_the_slot_is_a_failover_slot_from_postgres_17_on(t: Fixture) -> None:
+    t.run("install")
+    equal(t.slot("to_jsonb(pg_replication_slots) -> 'failover'"), True if t.db.info.server_version >= 170000 else None)
+
+
+def test_a_schema_loaded_without_data_says_what_it_needs(t: Fixture) -> None:
+    t.run("install")
+    t.sql("CREATE TABLE users (id int); SELECT quorate.invalidate('users', 'user:{id}')")
+    t.postgres.run(program("pg_dump"), "--schema-only", "--format=custom", "--file=schema", t.url)
+    t.run("uninstall")
+    t.sql("DROP TABLE users")
+    t.postgres.run(program("pg_restore"), "--dbname", t.url, "schema")
+    for_tests = "INSERT INTO quorate.secret VALUES (gen_random_uuid())"
+    for advice in ("quorate relay install", for_tests):
+        raises(psycopg.DatabaseError, advice, lambda: t.sql("INSERT INTO users VALUES (1)"))
+    t.sql(f"BEGIN; {for_tests}; INSERT INTO users VALUES (1); ROLLBACK")
+    t.start()
+    t.cache.set("user:1", "cached")
+    t.sql("INSERT INTO users VALUES (1)")
+    t.catch_up()
+    equal(t.cache.get("user:1"), None)
+
+
+def test_the_advice_after_a_restore_in_place_works(t: Fixture) -> None:
+    t.run("install")
+    t.postgres.run(program("pg_dump"), "--format=custom", "--file=dump", t.url)
+    t.postgres.run(program("pg_restore"), "--clean", "--dbname", t.url, "dump")
+    relay = t.relay()
+    if t.db.info.server_version < 180000:  # later versions skip a missing publication
+        wait_until("the relay misses the publication", lambda: "does not exist" in relay.said())
+        relay.stop()
+        mentions(relay.said(), "relay install", "pg_drop_replication_slot", "relay resume")
+        t.run("install")
+        t.drop_slots()
+        t.run("resume")
+        t.relay()
+    t.catch_up()
 
 
 def test_uninstall_keeps_only_dead_letters(t: Fixture) -> None:
@@ -95,6 +151,7 @@ def test_the_advised_rights_are_enough(t: Fixture) -> None:
 def test_bad_arguments_are_named(t: Fixture) -> None:
     mentions(t.run("install", url=f"{t.url}?sslmod=require", code=2), "sslmod")
     mentions(t.run("install", url=f"{t.url}?sslmode=always", code=2), "verify-full")
+    mentions(t.run("install", url=f"{t.url}?sslmode=require&channel_binding=require", code=2), "channel_binding", "verify-full")
     mentions(t.run("install", url=t.postgres.url("missing"), code=1), "missing")
     mentions(t.run("install", "--allow", "stranger", code=1), "stranger")
     t.name = "it's odd"
