@@ -364,6 +364,8 @@ mutants! {
     ProtectedOnlyOnceCounted "protected-only-once-counted" "P25" Evictions;
     /// A key that is written during a count is counted twice, so that evictable keys seem to be gone.
     WritesCountedTwice "writes-counted-twice" "P25" Evictions;
+    /// A leader logs the evictions of a node with outdated settings.
+    EvictionsUnchecked "evictions-unchecked" "P25" Evictions;
     /// `FLUSHDB` removes reserved keys.
     ReservedKeysFlushed "reserved-keys-flushed" "P25" Evictions;
 

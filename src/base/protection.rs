@@ -9,6 +9,9 @@ use crate::database::DATABASES_MAX;
 /// Tools keep their state in keys with this prefix, which are not evicted, flushed or swapped. It is a hash tag, so one slot has them all.
 pub const RESERVED_PREFIX: &str = "{quorate}:";
 
+/// The progress of an import or standby. Its name is that of earlier releases; it is not evicted either.
+pub const IMPORT_MARK: &str = "quorate:import";
+
 /// Each written key is compared with all prefixes.
 const WORDS_MAX: usize = 64;
 const BYTES_MAX: usize = 4096;

@@ -11,7 +11,7 @@ use crate::base::Millis;
 use crate::client::Error;
 
 /// The key's name, in database 0.
-pub(crate) const NAME: &str = "quorate:import";
+pub(crate) const NAME: &str = crate::base::protection::IMPORT_MARK;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Mark {

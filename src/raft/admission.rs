@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::proposer::Proposal;
 use quorate_base::GroupId;
-use quorate_machine::Room;
+use quorate_machine::{Eviction, Room};
 
 /// What happens to the requests that need memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,6 +27,9 @@ pub trait Admission: Send + Sync {
 
     /// What the commands of one log entry may claim.
     fn room(&self, group: GroupId) -> Room;
+
+    /// What this node's settings allow to evict.
+    fn eviction(&self) -> Eviction;
 }
 
 /// The writes of a group that wait for memory. All other requests, evictions among them, pass.

@@ -234,6 +234,11 @@ impl Proposer {
             self.prepares.arrange(&reads.claims, &state.machine, waiting);
             for proposal in waiting.iter_mut() {
                 state.machine.renew_watches(&mut proposal.request);
+                if let (Body::Evict(keys), Some(shard)) =
+                    (&mut proposal.request.body, state.machine.as_shard())
+                {
+                    shard.keyspace().keep_evictable(&self.admission.eviction(), keys);
+                }
             }
             self.precedence.arrange(&state.machine, waiting);
         });

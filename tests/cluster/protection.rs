@@ -4,7 +4,7 @@ use super::digests::assert_equal;
 use super::eviction::{LIMIT, OOM, TIMEOUT, fill, memory, number, start};
 use test_support::admin_port::metric;
 use test_support::wait::eventually;
-use test_support::wire::{Client, Reply, words};
+use test_support::wire::{Client, Reply, encode, words};
 
 fn call(client: &mut Client, text: &str) -> Reply {
     client
@@ -71,6 +71,51 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
     }
     assert!(number(&memory(&nodes, 1), "evicted") > 2300);
     assert_equal(&nodes);
+}
+
+#[test]
+fn a_node_that_hung_while_keys_became_protected_evicts_none_of_them() {
+    let mut nodes = start("allkeys-lru");
+    let (mut client, page) = (nodes.client(1), "p".repeat(100_000));
+    for round in 0..2 {
+        let (mut waiting, prefix) = ([(); 8].map(|()| nodes.client(3)), format!("job{round}:"));
+        call(&mut client, "FLUSHALL");
+        call(&mut client, "CONFIG SET maxmemory 2mb");
+        fill(&mut client, &prefix, 0..1000);
+        // The hung node's outdated limit makes it evict as soon as a write waits there.
+        fill(&mut client, "page:", 0..700);
+        nodes.signal(3, "STOP");
+        eventually("the setting is stored", TIMEOUT, || {
+            call(
+                &mut client,
+                &format!("CONFIG SET never-evict {prefix}* maxmemory 8mb"),
+            )
+            .is_ok()
+            .then_some(())
+        });
+        for n in 0..120 {
+            if n == 60 {
+                for (at, other) in waiting.iter_mut().enumerate() {
+                    other
+                        .send(&encode(&["SET", &format!("late:{at}"), &page]))
+                        .expect("the socket takes it");
+                }
+                nodes.signal(3, "CONT");
+            }
+            eventually("a page is stored", TIMEOUT, || {
+                client
+                    .call(&["SET", &format!("page:{n}"), &page])
+                    .ok()
+                    .filter(Reply::is_ok)
+            });
+        }
+        assert_equal(&nodes);
+        let jobs: Vec<_> = (0..1000).map(|n| format!("{prefix}{n}")).collect();
+        assert_eq!(
+            call(&mut client, &format!("EXISTS {}", jobs.join(" "))).number(),
+            Some(1000)
+        );
+    }
 }
 
 #[test]

@@ -142,6 +142,17 @@ impl Run {
         self.talk.ask(Request::anonymous(Body::Evict(chosen.collect())));
     }
 
+    /// Another node chooses by outdated settings, and this one leads.
+    fn check_choice(&self) {
+        let (shard, outdated) = (self.talk.state(), eviction(Policy::AllKeysLru, ""));
+        let found = shard.candidates(&mut Walk::default(), &outdated, 20, self.talk.now);
+        let mut chosen: Vec<_> = found.into_iter().map(|one| (one.key, one.version)).collect();
+        let (mut allowed, evictable) = (chosen.clone(), self.evictable());
+        allowed.retain(|(key, _)| evictable.contains_key(key));
+        shard.keyspace().keep_evictable(&self.eviction(), &mut chosen);
+        assert_eq!(chosen, allowed);
+    }
+
     fn finish_count(&mut self) {
         let (evictable, eviction) = (self.evictable(), self.eviction());
         while count(&mut self.talk, &eviction, 100) {}
@@ -171,7 +182,8 @@ impl Run {
                 self.run(database, &format!("MSET {}", jobs.join(" ")));
             }
             12..16 => self.finish_count(),
-            16..26 => self.evict(),
+            16..24 => self.evict(),
+            24..26 => self.check_choice(),
             26..50 => drop(count(&mut self.talk, &eviction, 1 + self.rng.index(50))),
             _ => self.write(database),
         }
@@ -240,7 +252,7 @@ fn keys_that_arrive_from_another_shard_are_counted() {
     for (setting, evictable) in [("", 2), ("job:*", 1)] {
         let (mut keyspace, eviction) = (Keyspace::default(), eviction(Policy::AllKeysLru, setting));
         while keyspace.count_evictable(&eviction, 10) {}
-        for name in ["job:1", "page:1", "{quorate}:k"] {
+        for name in ["job:1", "page:1", "{quorate}:k", "quorate:import"] {
             keyspace.arrive(
                 name.as_bytes(),
                 &Object::new(Value::Str(b"1"[..].into()), None, 1),

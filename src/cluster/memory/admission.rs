@@ -13,7 +13,7 @@ use crate::rpc::payloads::Fullness;
 use quorate_base::GroupId;
 use quorate_base::limits::ENTRY_BYTES_MAX;
 use quorate_base::memory::Policy;
-use quorate_machine::Room;
+use quorate_machine::{Eviction, Room};
 use quorate_raft::{Admission, Verdict};
 
 /// With this much free memory, the size of an entry isn't computed.
@@ -140,6 +140,10 @@ impl Waits {
 }
 
 impl Admission for Memory {
+    fn eviction(&self) -> Eviction {
+        self.inner.settings.eviction()
+    }
+
     fn room(&self, group: GroupId) -> Room {
         self.room_on(&self.inner.map.replicas(group))
     }

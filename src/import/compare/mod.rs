@@ -201,7 +201,7 @@ impl Sample {
         }
         let named = &differ[..differ.len().min(NAMED)];
         Err(Failed::told(format!(
-            "{} of {compared} compared keys differ: {}. If clients write to the cluster already, that may be why",
+            "{} of {compared} compared keys differ: {}. If clients write to the cluster already, or it evicts keys, that may be why",
             differ.len(),
             named.join("; ")
         )))

@@ -11,9 +11,10 @@ use super::database::Part;
 use super::slots::place_of;
 use super::{Database, Garbage, Key, Keyspace, Stored, ValueRef};
 use crate::feed::Feed;
+use quorate_base::database::{LEDGERS, split};
 use quorate_base::memory::Policy;
 use quorate_base::mutant::{self, Mutant};
-use quorate_base::protection::{Protection, is_reserved};
+use quorate_base::protection::{IMPORT_MARK, Protection, is_reserved};
 use quorate_base::slot::{SLOTS, slot_of_name};
 
 /// There is an index once fewer than one key in this many is evictable, and until twice as many are.
@@ -73,6 +74,7 @@ impl Filter {
         is_pinned
             || self.only_volatile && !expires
             || is_reserved(name)
+            || name == IMPORT_MARK.as_bytes()
             || self.prefixes.iter().any(|prefix| name.starts_with(prefix))
     }
 
@@ -278,6 +280,20 @@ impl Keyspace {
             .sum()
     }
 
+    /// Keeps those of the chosen keys, given with their versions, that these settings allow to evict. A leader does so before it logs an
+    /// eviction, since the node that has chosen them may have missed a change of the settings while it hung or was cut off.
+    pub fn keep_evictable(&self, eviction: &Eviction, chosen: &mut Vec<(Bytes, u64)>) {
+        if mutant::is(Mutant::EvictionsUnchecked) {
+            return;
+        }
+        chosen.retain(|(key, version)| {
+            eviction.policy_of(split(key).0) != Policy::NoEviction
+                && self
+                    .get(key)
+                    .is_some_and(|it| it.version() == *version && eviction.filter.allows(it))
+        });
+    }
+
     pub(super) fn evictable_by_database(
         &self,
         eviction: &Eviction,
@@ -290,7 +306,7 @@ impl Keyspace {
 
     /// Brings the counts and indexes closer to these settings, by looking at about `most` keys. Returns whether there may be more to do.
     pub fn count_evictable(&mut self, eviction: &Eviction, most: usize) -> bool {
-        let others = self.others.range_mut(..quorate_base::database::LEDGERS);
+        let others = self.others.range_mut(..LEDGERS);
         let mut all = std::iter::once((&0, &mut self.first)).chain(others);
         all.any(|(number, database)| {
             if eviction.policy_of(*number) == Policy::NoEviction {

@@ -14,6 +14,8 @@ use crate::{
     Admission, Clocks, Confirmer, Entry, Group, GroupOptions, Groups, HibernationOptions, LinkOptions, Links,
     LogId, Membership, TypeConfig, Used, Vote,
 };
+use quorate_base::memory::Policy;
+use quorate_base::protection::Protection;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::{Tcp, system_clock};
 use quorate_storage::{Directory, Journal, Snapshots, open_store};
@@ -32,6 +34,10 @@ fn id((term, node): Leader, index: u64) -> LogId {
 struct NoLimit;
 
 impl Admission for NoLimit {
+    fn eviction(&self) -> quorate_machine::Eviction {
+        quorate_machine::Eviction::new(Policy::NoEviction, Protection::default())
+    }
+
     fn room(&self, _: GroupId) -> quorate_machine::Room {
         quorate_machine::Room::UNLIMITED
     }
