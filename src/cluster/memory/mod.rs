@@ -224,8 +224,8 @@ impl Memory {
     pub(crate) async fn run(self, router: Router) {
         quorate_host::spawn(self.inner.guard.clone().run());
         quorate_host::spawn(self.clone().report_reads(router.clone()));
-        quorate_host::spawn(self.clone().finish_counts(router.clone()));
-        Evictor::new(self, router).run().await;
+        let counts = self.clone().finish_counts(router.clone());
+        futures::join!(counts, Evictor::new(self, router).run());
     }
 
     /// The time since another node was last linked, or since this one has started if it never was.
