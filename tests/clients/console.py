@@ -12,7 +12,6 @@ import os
 import pathlib
 import re
 import socket
-import re
 import sys
 import tempfile
 import traceback

@@ -167,7 +167,7 @@ impl Run {
             .candidates(&mut self.walk, &eviction, 1000, self.talk.now);
         let mut found: Vec<Bytes> = found.into_iter().map(|one| one.key).collect();
         found.sort();
-        assert_eq!(found, Vec::from_iter(evictable.into_keys()));
+        assert_eq!(found, evictable.into_keys().collect::<Vec<_>>());
     }
 
     fn step(&mut self) {
