@@ -19,8 +19,9 @@ from benches.harness.cluster import SHARDS_COMMON, Cluster
 from benches.harness.peers import TIMEOUT_SECONDS, Figures, positive, servers, wait_until
 
 ROWS = ("idle", "plain", "emit", "emit and rule")
-COLUMNS = {"commits/s": ",.0f", "× plain": ".2f", "p50 ms": ".1f", "p99 ms": ".1f", "catch-up ms": ".0f", "peak MB": ".0f"}
-PROBES_PER_SECOND = 50
+COLUMNS = {"commits/s": ",.0f", "× plain": ".2f", "read p50": ".1f", "receipt p50": ".1f", "receipt p99": ".0f", "catch-up": ".0f", "peak MB": ".0f"}
+PROBES_PER_SECOND = 20
+POLL_SECONDS = 0.002
 EMIT = "SELECT quorate.emit('RPUSH', 'jobs', CAST(:aid AS text));"
 
 
@@ -60,19 +61,27 @@ class Bench:
             raise RuntimeError(f"a commit was not applied within {TIMEOUT_SECONDS} s: {popped}")
         return 1000 * (time.monotonic() - committed)
 
+    def read_delay_ms(self, receipt: str, committed: float) -> float:
+        while not self.cache.exists(receipt):
+            if time.monotonic() > committed + TIMEOUT_SECONDS:
+                raise RuntimeError(f"a commit was not applied within {TIMEOUT_SECONDS} s")
+            time.sleep(POLL_SECONDS)
+        return 1000 * (time.monotonic() - committed)
+
     def probe(self) -> Figures:
         """Commit at a steady rate, so that a stall counts for as long as it lasts."""
         begun, delays = time.monotonic(), []
         with ThreadPoolExecutor(PROBES_PER_SECOND) as threads:
             for n in range(self.args.seconds * PROBES_PER_SECOND):
                 time.sleep(max(0, begun + n / PROBES_PER_SECOND - time.monotonic()))
-                delays.append(threads.submit(self.delay_ms, *self.commit()))
-        percentiles = statistics.quantiles([delay.result() for delay in delays], n=100, method="inclusive")
-        return {"p50 ms": percentiles[49], "p99 ms": percentiles[98]}
+                delays.append(threads.submit(self.delay_ms if n % 2 else self.read_delay_ms, *self.commit()))
+        percentiles = statistics.quantiles([delay.result() for delay in delays[1::2]], n=100, method="inclusive")
+        read = statistics.median(delay.result() for delay in delays[::2])
+        return {"read p50": read, "receipt p50": percentiles[49], "receipt p99": percentiles[98]}
 
     def load_and_catch_up(self) -> Figures:
         figures, ended = self.load(EMIT), time.monotonic()
-        return figures | {"catch-up ms": self.delay_ms(self.commit()[0], ended)}
+        return figures | {"catch-up": self.delay_ms(self.commit()[0], ended)}
 
     def measure(self, row: str) -> Figures:
         from support import relays

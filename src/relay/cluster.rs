@@ -151,7 +151,7 @@ impl Cluster {
                     tx.command(&command.words);
                 }
             }
-            // Last, so that no command can remove the position, and the connection returns to the pool in database 0.
+            // Last, so that no command can overwrite the position, and the connection returns to the pool in database 0.
             select(&mut tx, &mut selected, 0);
             // With XX, this works in a full memory, so that deletions go on and PostgreSQL can free its WAL.
             tx.command(["SET", key, &batch.next.to_string(), "XX"]);
