@@ -130,8 +130,10 @@ impl Rules {
     /// All nodes know the setting `never-evict`, reserved keys are not flushed or swapped, and short ones can be updated in a full memory.
     /// Of the same release as [`Rules::RELEASE_0_3`].
     pub const PROTECTED_KEYS: Rules = Rules::RELEASE_0_3;
+    /// The rules of release 0.4.0.
+    pub const RELEASE_0_4: Rules = Rules(6);
     /// The newest rules that this program knows.
-    pub const NEWEST: Rules = Rules::RELEASE_0_3;
+    pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 

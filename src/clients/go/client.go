@@ -15,7 +15,7 @@ import (
 )
 
 // Version is the version of this package.
-const Version = "0.3.0"
+const Version = "0.4.0"
 
 // An Option changes how a client fails over.
 type Option func(*cluster)
