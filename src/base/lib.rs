@@ -10,6 +10,7 @@
 pub mod ascending;
 #[cfg(feature = "server")]
 pub mod backoff;
+pub mod bounds;
 #[cfg(feature = "server")]
 pub mod codec;
 pub mod database;

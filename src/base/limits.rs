@@ -1,4 +1,5 @@
-//! All limits of the system. The assertions at the end check how they depend on each other.
+//! The limits of the system, except for the [bounds](crate::bounds) of tables, queues and counters. The assertions at the end check how
+//! they depend on each other.
 //!
 //! Names with `BYTES` are sizes in bytes, names with `MS` times in milliseconds. `docs/limits.md` lists the
 //! limits that clients can run into.
@@ -140,15 +141,6 @@ pub const DISK_RESERVE_BYTES_MAX: u64 = 256 << 20;
 pub const PARKED_MAX: usize = 64 << 10;
 /// Prepared transactions in one shard.
 pub const PREPARED_MAX: usize = 64 << 10;
-/// Replies that a group keeps for one session until the session has acknowledged them.
-pub const SESSION_REPLIES_MAX: usize = 64 << 10;
-/// If a gateway's oldest open request is this many numbers behind, the gateway starts a new session. Well
-/// below [`SESSION_REPLIES_MAX`].
-pub const SESSION_NUMBERS_MAX: usize = SESSION_REPLIES_MAX / 4;
-/// Sessions in one reply table. The one that has been idle longest is removed first.
-pub const SESSIONS_MAX: usize = 64 << 10;
-/// After this time without requests, in replicated time, only the watermark of a session is kept.
-pub const SESSION_IDLE_MS: u64 = 10 * 60 * 1000;
 /// Slots that are about to move to another shard, or to be backed up, refuse writes for at most this long, in replicated time.
 pub const CLOSED_MS_MAX: u64 = 5000;
 /// Transactions that one coordinator leader runs or queues.

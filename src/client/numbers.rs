@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Request;
 use super::args::string;
-use quorate_base::limits::SESSION_NUMBERS_MAX;
+use quorate_base::bounds::SESSION_NUMBERS_MAX;
 use quorate_base::{RequestId, SessionId};
 use quorate_host::random_u64;
 
@@ -83,7 +83,7 @@ impl Numbered<'_> {
             known.open.remove(&seq);
         }
         let oldest = known.open.first().copied().unwrap_or(known.last);
-        if known.last - oldest >= STEP * SESSION_NUMBERS_MAX as u64 || known.last > u64::MAX - STEP {
+        if known.last - oldest >= STEP * SESSION_NUMBERS_MAX.get_u64() || known.last > u64::MAX - STEP {
             *known = Numbers::default();
         }
         known.last += STEP;
@@ -147,7 +147,7 @@ mod tests {
     fn a_number_that_stays_open_ends_its_session() {
         let numbers = Mutex::new(Numbers::default());
         let stuck = Numbered::new(&numbers);
-        for _ in 0..SESSION_NUMBERS_MAX {
+        for _ in 0..SESSION_NUMBERS_MAX.get() {
             assert_eq!(Numbered::new(&numbers).stamp.id.session, stuck.stamp.id.session);
         }
         let next = Numbered::new(&numbers).stamp;

@@ -8,11 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use quorate_base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
+use quorate_base::bounds::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
 use quorate_base::{Ascending, Millis, Mutant, RequestId, SessionId, mutant};
 
 /// Precision of a session's last use. It is coarse so that a busy session doesn't move in the index with every request.
-const TOUCH_STEP_MS: u64 = SESSION_IDLE_MS / 20;
+fn touch_step_ms() -> Millis {
+    SESSION_IDLE_MS.get_u64() / 20
+}
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Session<T> {
@@ -20,7 +22,7 @@ struct Session<T> {
     below: u64,
     /// By request number.
     replies: Ascending<u64, T>,
-    /// Last use, rounded by [`TOUCH_STEP_MS`].
+    /// Last use, rounded by [`touch_step_ms`].
     touched: Millis,
 }
 
@@ -66,7 +68,7 @@ impl<T> Sessions<T> {
                 touched: now,
             }
         });
-        if now >= session.touched + TOUCH_STEP_MS {
+        if now >= session.touched + touch_step_ms() {
             self.by_use.remove(&(session.touched, id.session));
             self.by_use.insert((now, id.session));
             session.touched = now;
@@ -80,7 +82,7 @@ impl<T> Sessions<T> {
         }
         if session.has_finished(id.seq) {
             Known::Finished
-        } else if session.replies.len() >= SESSION_REPLIES_MAX {
+        } else if SESSION_REPLIES_MAX.is_reached(session.replies.len()) {
             Known::Full
         } else {
             Known::New
@@ -103,7 +105,8 @@ impl<T> Sessions<T> {
     /// a table that has been full never gets much smaller.
     #[must_use]
     pub(crate) fn may_have_forgotten(&self, id: SessionId) -> bool {
-        !self.sessions.contains_key(&id) && self.sessions.len() >= SESSIONS_MAX - SESSIONS_MAX / 16
+        !self.sessions.contains_key(&id)
+            && self.sessions.len() >= SESSIONS_MAX.get() - SESSIONS_MAX.get() / 16
     }
 
     /// Records the reply to a request. [`Sessions::look_up`] has to be called first, which creates the session.
@@ -127,10 +130,11 @@ impl<T> Sessions<T> {
             if touched + idle > now {
                 break;
             }
+            SESSION_IDLE_MS.note_reached();
             self.by_use.remove(&(touched, id));
             self.close(id);
         }
-        if self.sessions.len() >= SESSIONS_MAX {
+        if SESSIONS_MAX.is_reached(self.sessions.len()) {
             self.make_room();
         }
     }
@@ -160,7 +164,7 @@ impl<T> Sessions<T> {
         };
         let mut gone: Vec<(Millis, SessionId)> = self.sessions.iter().filter_map(closed).collect();
         gone.sort_unstable();
-        for (_, id) in gone.into_iter().take(SESSIONS_MAX / 16) {
+        for (_, id) in gone.into_iter().take(SESSIONS_MAX.get() / 16) {
             self.sessions.remove(&id);
         }
     }
@@ -171,7 +175,7 @@ fn idle_max() -> Millis {
     if mutant::is(Mutant::SessionsForgottenEarly) {
         return 20;
     }
-    SESSION_IDLE_MS + TOUCH_STEP_MS
+    SESSION_IDLE_MS.get_u64() + touch_step_ms()
 }
 
 impl<T> Session<T> {
@@ -242,7 +246,7 @@ mod tests {
         let other = RequestId { session: 8, seq: 1 };
         sessions.look_up(id(1), 0, 0);
         sessions.record(id(1), ());
-        for now in (0..2 * SESSION_IDLE_MS).step_by(10_000) {
+        for now in (0..2 * SESSION_IDLE_MS.get_u64()).step_by(10_000) {
             sessions.look_up(other, 0, now);
             sessions.record(other, ());
         }
@@ -256,7 +260,7 @@ mod tests {
         let other = RequestId { session: 8, seq: 1 };
         sessions.look_up(id(5), 3, 0);
         sessions.record(id(5), ());
-        let late = 2 * SESSION_IDLE_MS;
+        let late = 2 * SESSION_IDLE_MS.get_u64();
         sessions.look_up(other, 0, late);
         assert_eq!(sessions.get(id(5)), None, "its reply is forgotten");
         assert_eq!(sessions.look_up(id(5), 3, late), Known::Finished);
@@ -273,17 +277,25 @@ mod tests {
             session: session as u128,
             seq: 1,
         };
-        for n in 0..SESSIONS_MAX {
-            let now = if n < 3 { n as u64 } else { 2 * SESSION_IDLE_MS };
+        for n in 0..SESSIONS_MAX.get() {
+            let now = if n < 3 {
+                n as u64
+            } else {
+                2 * SESSION_IDLE_MS.get_u64()
+            };
             sessions.look_up(of(n), 1, now);
         }
-        assert_eq!(sessions.by_use.len(), SESSIONS_MAX - 3, "three are closed");
-        sessions.look_up(of(SESSIONS_MAX), 1, 2 * SESSION_IDLE_MS);
-        assert_eq!(sessions.sessions.len(), SESSIONS_MAX - 2);
-        for n in SESSIONS_MAX..SESSIONS_MAX + 10 {
-            sessions.look_up(of(n), 1, 2 * SESSION_IDLE_MS);
+        assert_eq!(sessions.by_use.len(), SESSIONS_MAX.get() - 3, "three are closed");
+        sessions.look_up(of(SESSIONS_MAX.get()), 1, 2 * SESSION_IDLE_MS.get_u64());
+        assert_eq!(sessions.sessions.len(), SESSIONS_MAX.get() - 2);
+        for n in SESSIONS_MAX.get()..SESSIONS_MAX.get() + 10 {
+            sessions.look_up(of(n), 1, 2 * SESSION_IDLE_MS.get_u64());
         }
-        assert_eq!(sessions.sessions.len(), SESSIONS_MAX, "no closed session is left");
-        assert_eq!(sessions.by_use.len(), SESSIONS_MAX);
+        assert_eq!(
+            sessions.sessions.len(),
+            SESSIONS_MAX.get(),
+            "no closed session is left"
+        );
+        assert_eq!(sessions.by_use.len(), SESSIONS_MAX.get());
     }
 }

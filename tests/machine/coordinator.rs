@@ -1,6 +1,6 @@
 //! The coordinator's log: the first decision for a transaction is final, and a forgotten transaction can't be committed.
 
-use quorate_base::limits::SESSION_IDLE_MS;
+use quorate_base::bounds::SESSION_IDLE_MS;
 use quorate_machine::users::{UserRules, UsersChange};
 use quorate_machine::{Body, Decision, Read, ReadOutcome, Request, Response, Seen};
 
@@ -123,7 +123,7 @@ fn forgetting_an_idle_session_never_allows_a_late_commit() {
     talk.ask(decide(1, Decision::Abort, 0));
     let record = commit(attempt(2, 1));
     talk.ask(decide(2, record.clone(), 0));
-    talk.now = FAR + 2 * SESSION_IDLE_MS;
+    talk.now = FAR + 2 * SESSION_IDLE_MS.get_u64();
     let mut other = decide(1, Decision::Abort, 0);
     if let quorate_machine::Body::Decide(decide) = &mut other.body {
         decide.txn.session = 10;

@@ -1,7 +1,7 @@
 //! Requests that arrive more than once are executed once, and every copy gets the same reply.
 
 use quorate_base::RequestId;
-use quorate_base::limits::SESSION_IDLE_MS;
+use quorate_base::bounds::SESSION_IDLE_MS;
 use quorate_machine::{Fate, Read, ReadOutcome, Refusal, Response, Seen};
 
 use test_support::talk::*;
@@ -121,7 +121,7 @@ fn a_copy_that_arrives_after_its_reply_was_forgotten_is_not_executed() {
     let mut talk = Talk::shard();
     let request = run("INCR n").numbered(1, 1);
     assert_eq!(talk.ask(request.clone()), int(1));
-    talk.now += SESSION_IDLE_MS * 2;
+    talk.now += SESSION_IDLE_MS.get_u64() * 2;
     let mut other = run("INCR other").numbered(1, 1);
     other.id = Some(RequestId { session: 8, seq: 1 });
     assert_eq!(

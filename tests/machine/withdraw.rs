@@ -1,7 +1,7 @@
 //! `Withdraw` asks for the outcome of a request, and has it refused for good if it was not executed. The answer
 //! "refused" must be certain.
 
-use quorate_base::limits::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
+use quorate_base::bounds::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
 use quorate_base::{GroupId, Reply, RequestId};
 use quorate_machine::users::UsersChange;
 use quorate_machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
@@ -51,7 +51,7 @@ fn withdrawing_an_unknown_id_refuses_it_forever() {
         talk.ask(run("SET k late").numbered(5, 0)),
         refused(Refusal::Finished)
     );
-    talk.now += 2 * SESSION_IDLE_MS;
+    talk.now += 2 * SESSION_IDLE_MS.get_u64();
     assert_eq!(
         talk.ask(run("SET k late").numbered(5, 0)),
         refused(Refusal::Finished)
@@ -85,7 +85,7 @@ fn the_outcome_of_a_finished_number_is_unknown() {
     );
     assert_eq!(talk.ask(withdraw(1)), refused(Refusal::Finished));
     // After a long idle time all replies are forgotten.
-    talk.now += 2 * SESSION_IDLE_MS;
+    talk.now += 2 * SESSION_IDLE_MS.get_u64();
     assert_eq!(talk.run("GET n"), Response::Replies(vec![Reply::bulk("1")]));
     let mut other = withdraw(1);
     other.id = Some(RequestId { session: 8, seq: 1 });
@@ -155,9 +155,9 @@ fn a_waiting_request_past_its_deadline_is_refused_to_everybody_who_asked() {
 #[test]
 fn a_withdrawal_fails_if_its_session_has_too_many_replies() {
     let mut talk = Talk::shard();
-    let requests = (1..=SESSION_REPLIES_MAX as u64).map(|seq| run("GET n").numbered(seq, 0));
+    let requests = (1..=SESSION_REPLIES_MAX.get_u64()).map(|seq| run("GET n").numbered(seq, 0));
     talk.entry(requests.collect());
-    let next = SESSION_REPLIES_MAX as u64 + 1;
+    let next = SESSION_REPLIES_MAX.get_u64() + 1;
     assert_eq!(talk.ask(withdraw(next)), refused(Refusal::Full));
     assert_eq!(
         talk.ask(run("INCR n").numbered(next, 2)),
@@ -177,7 +177,7 @@ fn the_outcome_is_unknown_if_the_session_may_have_been_forgotten() {
             request
         };
         let first = 1000;
-        let all = (0..SESSIONS_MAX as u128).map(|n| other(first + n, Body::Withdraw));
+        let all = (0..SESSIONS_MAX.get() as u128).map(|n| other(first + n, Body::Withdraw));
         talk.entry(all.collect());
         let gone = other(1, Body::Withdraw);
         for _ in 0..2 {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::limits::SESSION_NUMBERS_MAX;
+use quorate_base::bounds::SESSION_NUMBERS_MAX;
 use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
 use quorate_host::{Stripes, random_u64};
 
@@ -64,7 +64,7 @@ impl Numbering {
             oldest: 1,
         };
         let session = sessions.entry(group).or_insert_with(new);
-        if session.is_open.len() >= SESSION_NUMBERS_MAX {
+        if SESSION_NUMBERS_MAX.is_reached(session.is_open.len()) {
             // The numbers go on, so that they stay unique even if the new session should get the id of an old one.
             let oldest = session.next();
             *session = Session { oldest, ..new() };
@@ -131,7 +131,7 @@ mod tests {
         let numbering = Numbering::new(7);
         let group = GroupId::Shard(0);
         let unknown = numbering.begin(group);
-        for _ in 1..SESSION_NUMBERS_MAX {
+        for _ in 1..SESSION_NUMBERS_MAX.get() {
             let number = numbering.begin(group);
             assert_eq!(
                 (number.id.session, number.below),
@@ -147,7 +147,7 @@ mod tests {
         drop(unknown);
         assert_eq!(numbering.begin(group).below, next.id.seq);
         drop(next);
-        for _ in 0..2 * SESSION_NUMBERS_MAX {
+        for _ in 0..2 * SESSION_NUMBERS_MAX.get() {
             let session = numbering.begin(group).id.session;
             assert_eq!(
                 numbering.begin(group).id.session,
