@@ -170,6 +170,7 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
     a_blocked_reader_misses_no_entry(&nodes);
     slots_move_between_copies(&nodes);
     no_write_follows_a_failure(&nodes);
+    quitting_frees_the_replies(&nodes);
     full_memory_refuses_only_what_needs_more(&nodes);
 }
 
@@ -180,6 +181,7 @@ fn a_connection_keeps_its_state_and_gains_no_rights() {
     tracking_and_subscribers(&nodes);
     malformed_messages(&nodes);
     rights_and_rates(&nodes);
+    a_session_belongs_to_its_user(&nodes);
     shutdown_is_not_repeated(&nodes);
     strangers(&nodes);
 }
@@ -328,6 +330,88 @@ fn no_write_follows_a_failure(nodes: &Nodes) {
         "1; (error) ERR…; (error) TRYAGAIN…",
     );
     check(&client.run("INCR f"), "2");
+}
+
+/// The memory that each node's replicas keep for sessions.
+fn kept_for_sessions(nodes: &Nodes) -> [u64; 3] {
+    [1, 2, 3].map(|node| {
+        let Ok(Reply::Bulk(info)) = nodes.client(node).call(&["INFO", "memory"]) else {
+            panic!("INFO answers a text");
+        };
+        let info = String::from_utf8_lossy(&info).into_owned();
+        let line = info
+            .lines()
+            .find_map(|line| line.strip_prefix("used_memory_sessions:"));
+        line.and_then(|bytes| bytes.parse().ok())
+            .expect("INFO has the figure")
+    })
+}
+
+/// Shards record the first reply, and a coordinator the second one.
+fn quitting_frees_the_replies(nodes: &Nodes) {
+    const JOB: u64 = 300_000;
+    let before = kept_for_sessions(nodes)[0];
+    for pop in ["LPOP large:jobs", "MULTI; LPOP large:jobs; EXEC"] {
+        let mut worker = Connection::open(nodes);
+        check(
+            &worker.run(&format!("RPUSH large:jobs {}", "x".repeat(JOB as usize))),
+            "1",
+        );
+        check(&worker.run(pop), "…xxx…");
+        eventually("the reply counts as memory", TIMEOUT, || {
+            kept_for_sessions(nodes)
+                .iter()
+                .all(|&bytes| bytes > before + JOB / 2)
+                .then_some(())
+        });
+        check(&worker.run("QUIT"), "+END +OK…");
+        eventually("the reply is dropped", TIMEOUT, || {
+            kept_for_sessions(nodes)
+                .iter()
+                .all(|&bytes| bytes < before + JOB / 2)
+                .then_some(())
+        });
+    }
+}
+
+fn a_session_belongs_to_its_user(nodes: &Nodes) {
+    let logged_in = |user: &str| {
+        let mut client = Connection::open(nodes);
+        let lines = format!("ACL SETUSER {user} on >secret ~{user}:* +@all -@admin; AUTH {user} secret");
+        check(&client.run(&lines), "OK; OK");
+        client
+    };
+    let (mut shop, mut guest) = (logged_in("shop"), logged_in("guest"));
+    let status = |number: u64| format!("TXN STATUS {:032x}-{number}", 0x7f3a);
+    let once =
+        |number: u64, lines: &str| format!("QUORATE ONCE 7f3a {number} {number}; MULTI; {lines}; EXEC");
+    check(&shop.run("SET shop:card 4111"), "OK");
+    check(
+        &shop.run(&once(1, "GET shop:card; INCR shop:orders")),
+        "…[4111, 1]",
+    );
+    check(
+        &guest.run(&format!("{}; {}", status(1), status(2))),
+        "committed; unknown-yet",
+    );
+    check(&guest.run(&once(1, "GET guest:a; INCR guest:b")), "…[(nil), 1]");
+    for number in 1000..1004 {
+        check(&guest.run(&once(number, "INCR guest:c")), "…]");
+    }
+    check(&guest.run(&status(2000)), "aborted");
+    check(
+        &shop.run(&once(1, "GET shop:card; INCR shop:orders")),
+        "…[4111, 1]",
+    );
+    check(&shop.run(&once(2, "INCR shop:orders")), "…[2]");
+    check(
+        &shop.run(&format!("{}; {} RECENT", status(2), status(3))),
+        "committed; aborted",
+    );
+    check(&shop.run(&once(3, "INCR shop:orders")), "…ABORTED…");
+    check(&shop.run(&once(2000, "INCR shop:orders")), "…[3]");
+    // An administrator asks for the ids of all users.
+    check(&run(nodes, &status(2000)), "committed");
 }
 
 fn full_memory_refuses_only_what_needs_more(nodes: &Nodes) {

@@ -31,24 +31,24 @@ impl<K: Ord + Copy, V> Ascending<K, V> {
         self.place(key).ok().map(|at| &self.0[at].1)
     }
 
-    /// Inserts a pair, or replaces the key's value.
-    pub fn insert(&mut self, key: K, value: V) {
+    /// Inserts a pair, or replaces the key's value and returns the old one.
+    pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self.place(key) {
-            Ok(at) => self.0[at].1 = value,
+            Ok(at) => return Some(std::mem::replace(&mut self.0[at].1, value)),
             Err(at) => self.0.insert(at, (key, value)),
         }
+        None
     }
 
-    pub fn remove(&mut self, key: K) {
-        if let Ok(at) = self.place(key) {
-            self.0.remove(at);
-        }
+    pub fn remove(&mut self, key: K) -> Option<V> {
+        let (_, value) = self.0.remove(self.place(key).ok()?)?;
+        Some(value)
     }
 
-    pub fn remove_below(&mut self, key: K) {
-        while self.0.front().is_some_and(|&(first, _)| first < key) {
-            self.0.pop_front();
-        }
+    /// Removes the pairs with smaller keys, and returns their values.
+    pub fn take_below(&mut self, key: K) -> impl Iterator<Item = V> {
+        let count = self.0.iter().take_while(|(first, _)| *first < key).count();
+        self.0.drain(..count).map(|(_, value)| value)
     }
 
     #[must_use]
@@ -89,16 +89,14 @@ mod tests {
             for (key, value, what) in steps {
                 match what {
                     0 => {
-                        model.remove(&key);
-                        map.remove(key);
+                        prop_assert_eq!(map.remove(key), model.remove(&key));
                     }
                     1 => {
-                        model = model.split_off(&key);
-                        map.remove_below(key);
+                        let rest = model.split_off(&key);
+                        prop_assert!(map.take_below(key).eq(std::mem::replace(&mut model, rest).into_values()));
                     }
                     _ => {
-                        model.insert(key, value);
-                        map.insert(key, value);
+                        prop_assert_eq!(map.insert(key, value), model.insert(key, value));
                     }
                 }
                 prop_assert_eq!(map.get(key), model.get(&key));

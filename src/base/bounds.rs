@@ -26,8 +26,19 @@ pub use tiny::reset;
 // NAME = normal value, tiny values, [bounds that have to be tiny whenever this one is,] the test that has to reach it;
 bounds! {
     // ── Sessions
-    /// Sessions in one reply table. The one that has been idle longest is removed first.
-    SESSIONS_MAX = 64 << 10, tiny 16..=48, by Swarm;
+    /// The memory of clients' live sessions and their replies on one node. Beyond it, or beyond a quarter of the node's memory limit, new
+    /// sessions are refused.
+    SESSIONS_BYTES_MAX = 1 << 30, tiny 16 << 10..=64 << 10, by Swarm;
+    /// Idle sessions of which a reply table keeps the watermark. The one that has been idle longest is forgotten first.
+    IDLE_SESSIONS_MAX = 16 << 10, tiny 1..=8, by Swarm;
+    /// Ended sessions of which a reply table keeps the watermark.
+    ENDED_SESSIONS_MAX = 4096, tiny 1..=4, by Swarm;
+    /// Sessions that one log entry makes idle, and that it forgets.
+    EXPIRE_SESSIONS_MAX = 512, tiny 1..=2, by Swarm;
+    /// Words of 64 bits in a reply table's filter of forgotten sessions. Snapshots depend on it.
+    FORGOTTEN_FILTER_WORDS = 64 << 10, tiny 1..=2, by Test("sessions_keep_their_promises_while_every_bound_is_reached");
+    /// Sessions in one reply table under the rules of 0.3.0 and earlier. Logs depend on it.
+    RELEASED_SESSIONS_MAX = 64 << 10, tiny 16..=48, by Test("under_released_rules_a_full_table_drops_sessions");
     /// Replies that a group keeps for one session until the session has acknowledged them.
     SESSION_REPLIES_MAX = 64 << 10, tiny 8..=16, with [SESSION_NUMBERS_MAX], by Swarm;
     /// If a gateway's oldest open request is this many numbers behind, the gateway starts a new session. Well

@@ -126,6 +126,22 @@ mutants! {
     SessionsForgottenEarly "sessions-forgotten-early" "P4" Logs;
     /// The watermark of an idle session is dropped, so a late duplicate is executed again.
     StraysExecuted "strays-executed" "P4" Logs;
+    /// A full reply table drops live sessions, as under the rules of 0.3.0.
+    LiveSessionsDropped "live-sessions-dropped" "P26" Sessions;
+    /// A copy that arrives after its session was forgotten is executed again.
+    HorizonIgnored "horizon-ignored" "P26" Sessions;
+    /// A reply table doesn't tell that it may have forgotten a session.
+    ForgottenTakenForNew "forgotten-taken-for-new" "P26" Sessions;
+    /// A closed session loses its watermark although a copy of a request may still arrive.
+    UndrainedSessionsEnd "undrained-sessions-end" "P26" Sessions;
+    /// A session that moves with its slots counts as just used.
+    MovedSessionsRenewed "moved-sessions-renewed" "P26" Sessions;
+    /// All users that name the same session share it.
+    SessionsShared "sessions-shared" "P4" Sessions;
+    /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
+    FirstStepWrites "first-step-writes" "P26" Closes;
+    /// A session ends for good although one of its node's messages got no answer.
+    UnansweredCopiesIgnored "unanswered-copies-ignored" "P26" Closes;
 
     // ── First phase at a participant
     /// WATCH over several shards: a prepare doesn't check its conditions.

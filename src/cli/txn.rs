@@ -43,27 +43,45 @@ enum What {
     ///
     /// An id that no group knows is aborted: a request that arrives later under this id is refused.
     Status {
-        /// Transaction id, from `txn list` or an UNKNOWN error.
-        id: String,
+        #[command(flatten)]
+        id: Settled,
     },
     /// Force a decision now, and print the outcome.
     ///
     /// Aborts the transaction unless its participants may have committed it. Prints unknown-yet if a participant that has to be asked
     /// can't be reached.
     Resolve {
-        /// Transaction id, from `txn list` or an UNKNOWN error.
-        id: String,
+        #[command(flatten)]
+        id: Settled,
     },
     /// Wait until a transaction is committed or aborted, and print the outcome.
     ///
     /// As with `status`, an id that no group knows is aborted.
     Wait {
-        /// Transaction id, from `txn list` or an UNKNOWN error.
-        id: String,
+        #[command(flatten)]
+        id: Settled,
         /// Maximum time to wait in milliseconds, up to 60000.
         #[arg(long, default_value_t = 10_000)]
         ms: u64,
     },
+}
+
+/// An id whose outcome is to be settled.
+#[derive(Debug, clap::Args)]
+struct Settled {
+    /// Transaction id, from `txn list` or an UNKNOWN error.
+    id: String,
+    /// The request was first sent less than ten minutes ago, so the cluster can't have forgotten it.
+    #[arg(long)]
+    recent: bool,
+}
+
+impl Settled {
+    fn words(&self, subcommand: &str, ms: Option<u64>) -> Vec<String> {
+        let words = [subcommand.to_string(), self.id.clone()].into_iter();
+        let recent = self.recent.then(|| "RECENT".to_string());
+        words.chain(ms.map(|ms| ms.to_string())).chain(recent).collect()
+    }
 }
 
 /// Exit code 1 if a group or the node didn't answer or returned an error, 3 if the outcome is not known yet.
@@ -103,9 +121,9 @@ async fn ask(options: &TxnOptions, nodes: &Nodes) -> Result<Value, String> {
     let (words, wait) = match &options.what {
         What::List => (vec!["LIST".into()], 0),
         What::Info { id } => (vec!["INFO".into(), id.clone()], 0),
-        What::Status { id } => (vec!["STATUS".into(), id.clone()], 0),
-        What::Resolve { id } => (vec!["RESOLVE".into(), id.clone()], 0),
-        What::Wait { id, ms } => (vec!["WAIT".into(), id.clone(), ms.to_string()], *ms),
+        What::Status { id } => (id.words("STATUS", None), 0),
+        What::Resolve { id } => (id.words("RESOLVE", None), 0),
+        What::Wait { id, ms } => (id.words("WAIT", Some(*ms)), *ms),
     };
     let words: Vec<String> = std::iter::once("TXN".to_string()).chain(words).collect();
     let client = Options {

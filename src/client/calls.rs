@@ -151,12 +151,14 @@ impl<'a> Tries<'a> {
         match &mut self.number {
             Some(number) if self.sent || is_unknown => {
                 number.note_unknown();
-                if is_unknown {
-                    return error;
-                }
+                // A node names the session as the cluster records it, which includes the user. This client knows it by its own name.
+                let why = match error {
+                    Error::Unknown { why, .. } => why,
+                    other => other.to_string(),
+                };
                 Error::Unknown {
                     id: number.stamp.id,
-                    why: error.to_string(),
+                    why,
                 }
             }
             _ => error,

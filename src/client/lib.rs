@@ -335,7 +335,16 @@ impl Client {
     /// [`Error::Unavailable`] if a group that may know the outcome can't be reached.
     pub async fn transaction_status(&self, id: RequestId) -> Result<String> {
         let request = Request::read("TXN").arg(("STATUS", id.to_string()));
-        String::from_reply(self.send(&[&request], false).await?)
+        let status = String::from_reply(self.send(&[&request], false).await?)?;
+        if status != "unknown-yet" || !self.inner.numbers.lock().is_recent(id) {
+            return Ok(status);
+        }
+        // An old cluster may not be sure that it hasn't forgotten the id, unless it hears that the id is too young for that.
+        match self.send(&[&request.arg("RECENT")], false).await {
+            // Releases before 0.4.0 don't know the option.
+            Err(Error::Invalid(_)) => Ok(status),
+            reply => String::from_reply(reply?),
+        }
     }
 
     /// The status of the node that answers, as JSON: its version, peers, Raft groups and the ring.

@@ -43,6 +43,16 @@ impl Default for Numbers {
     }
 }
 
+impl Numbers {
+    /// Whether the id is that of a write whose caller waits, or has got an unknown outcome lately.
+    pub(super) fn is_recent(&self, id: RequestId) -> bool {
+        let unknown = self.unknown.iter().find(|&&(_, seq)| seq == id.seq);
+        id.session == self.session
+            && self.open.contains(&id.seq)
+            && unknown.is_none_or(|(since, _)| since.elapsed() < ASKED_WITHIN)
+    }
+}
+
 /// What the cluster is told of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Stamp {

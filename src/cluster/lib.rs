@@ -95,6 +95,8 @@ pub use sentinel::HostMasters;
 pub use services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use services::leaving::Leaving;
 pub use services::outcome::{Known, OutcomeLookup};
+pub use services::questions::{Asker, Question, Questions};
+pub use services::sessions::{ClientSessions, OpenSession};
 pub use services::settings::ClusterSettings;
 pub use services::users::ClusterUsers;
 pub use settings::{Setting, SettingStatus, SettingValue, Settings};

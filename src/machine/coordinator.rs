@@ -28,7 +28,7 @@ use super::members::{Claims, Member};
 use super::read::{Read, ReadOutcome, Seen};
 use super::request::{Batch, Body, Decide, Decision, Refusal, Response, Stage, Staged, Ticket};
 use super::rules::Rules;
-use super::sessions::{Known, Sessions};
+use super::sessions::{Known, SessionReport, Sessions};
 use super::settings::StoredSettings;
 use super::users::{Users, UsersChange};
 use quorate_base::{AttemptId, Millis, Mutant, TxnId, mutant};
@@ -94,6 +94,7 @@ impl Coordinator {
 
     pub(super) fn apply(&mut self, index: u64, batch: Batch) -> Vec<(Ticket, Response)> {
         self.time = self.time.max(batch.time);
+        self.outcomes.pass_time(self.time, self.rules);
         let answer = |(at, request): (u32, super::Request)| {
             let response = match request.body {
                 Body::Stage(stage) => self.stage(*stage, Vec::new(), request.below),
@@ -101,7 +102,12 @@ impl Coordinator {
                 Body::Decide(decide) => self.decide(*decide, request.below),
                 Body::Retire(txn) => self.retire(txn),
                 Body::Rules(rules) => {
+                    self.outcomes.follow(self.rules, rules, self.time);
                     self.rules = self.rules.max(rules);
+                    Response::Done
+                }
+                Body::EndSession(end) => {
+                    self.outcomes.end(end, self.time);
                     Response::Done
                 }
                 Body::Map(change) => self.once(request.id, request.below, |this| this.change_map(*change)),
@@ -141,7 +147,7 @@ impl Coordinator {
         change: impl FnOnce(&mut Self) -> Response,
     ) -> Response {
         let Some(txn) = id else { return change(self) };
-        match self.outcomes.look_up(txn, below, self.time) {
+        match self.outcomes.look_up(txn, below, self.time, self.rules) {
             Known::Seen(Decision::Commit { .. }) => return Response::Done,
             Known::Seen(Decision::Abort) => return Response::Refused(Refusal::Deadline),
             Known::Finished => return Response::Refused(Refusal::Finished),
@@ -247,7 +253,7 @@ impl Coordinator {
             Some(before) if !covers(refused, before) => return Response::Staged(before.clone()),
             _ => self.unstage(txn, &Decision::Abort),
         }
-        match self.outcomes.look_up(txn, below, self.time) {
+        match self.outcomes.look_up(txn, below, self.time, self.rules) {
             Known::Seen(decision) => return Response::Decision(decision.clone()),
             Known::Finished => return Response::Decision(Decision::Abort),
             Known::Full => return Response::Refused(Refusal::Full),
@@ -266,8 +272,8 @@ impl Coordinator {
         let mut seen = BTreeSet::new();
         members.iter().all(|&Member { id, below, .. }| {
             let is_staged = self.claims.contains(id) || self.staged.contains_key(&id) || !seen.insert(id);
-            let is_recorded =
-                self.unretired.contains_key(&id) || self.outcomes.look_up(id, below, self.time) != Known::New;
+            let is_recorded = self.unretired.contains_key(&id)
+                || self.outcomes.look_up(id, below, self.time, self.rules) != Known::New;
             (!is_staged || mutant::is(Mutant::StagedMembersJoin))
                 && (!is_recorded || mutant::is(Mutant::RecordedMembersJoin))
         })
@@ -291,7 +297,7 @@ impl Coordinator {
             return;
         };
         for member in members.iter().filter(|_| !mutant::is(Mutant::MembersUnrecorded)) {
-            if self.outcomes.look_up(member.id, 0, self.time) != Known::Finished {
+            if self.outcomes.look_up(member.id, 0, self.time, self.rules) != Known::Finished {
                 let own = Decision::Commit {
                     attempt: *attempt,
                     participants: member.replies(participants),
@@ -318,7 +324,7 @@ impl Coordinator {
         if self.is_claimed(txn) {
             return Response::Refused(Refusal::Claimed);
         }
-        let known = self.outcomes.look_up(txn, below, self.time);
+        let known = self.outcomes.look_up(txn, below, self.time, self.rules);
         if let Some(staged) = staged_attempt(&self.staged, txn) {
             let commits = matches!(&decision, Decision::Commit { attempt, .. } if *attempt == staged.attempt);
             if !commits && !covers(refused, staged) {
@@ -364,10 +370,10 @@ impl Coordinator {
         }
         // If the session may have been forgotten, so may a commit, and an abort now would prove nothing. Checked before `look_up`, which
         // creates the session.
-        if self.outcomes.may_have_forgotten(txn.session) {
+        if self.outcomes.may_have_dropped(txn.session, self.rules) {
             return Response::Refused(Refusal::Finished);
         }
-        match self.outcomes.look_up(txn, 0, self.time) {
+        match self.outcomes.look_up(txn, 0, self.time, self.rules) {
             Known::Seen(decision) => Response::Decision(decision.clone()),
             Known::Finished => Response::Refused(Refusal::Finished),
             Known::Full => Response::Refused(Refusal::Full),
@@ -393,6 +399,7 @@ impl Coordinator {
             Read::Status(id) => self
                 .decision(*id)
                 .map_or(Seen::Nothing, |d| Seen::Decision(d.clone())),
+            Read::Session(id) => Seen::Session(self.report(*id)),
             Read::Staged(attempts) => Seen::Staged(self.still_staged(attempts)),
             Read::Map(epoch) => Seen::Map(self.map.clone().filter(|map| map.epoch != *epoch)),
             Read::Users(version) => {
@@ -406,6 +413,13 @@ impl Coordinator {
             | Read::Functions(_)
             | Read::Captured { .. } => Seen::Nothing,
         })
+    }
+
+    fn report(&self, id: TxnId) -> SessionReport {
+        let mut report = self.outcomes.report(id);
+        report.is_used |=
+            self.unretired.contains_key(&id) || self.staged.contains_key(&id) || self.claims.contains(id);
+        report
     }
 
     /// Those of the attempts that are still staged.

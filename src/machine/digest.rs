@@ -80,6 +80,12 @@ impl Machine {
         if self.rules() > Rules::FIRST {
             digest.rest ^= hash_of(&self.rules())?;
         }
+        if self.rules() >= Rules::LASTING_SESSIONS {
+            digest.rest ^= match self {
+                Machine::Shard(shard) => hash_of(&shard.head.sessions.summary())?,
+                Machine::Coordinator(coordinator) => hash_of(&coordinator.outcomes.summary())?,
+            };
+        }
         Ok(digest)
     }
 

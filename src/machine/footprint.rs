@@ -58,6 +58,7 @@ fn changed_by(body: &Body) -> Keys {
         | Body::Inquire { .. }
         | Body::Forget(_)
         | Body::Withdraw
+        | Body::EndSession(_)
         | Body::Digest
         | Body::Used(_)
         | Body::Feeds(_)

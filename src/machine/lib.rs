@@ -78,8 +78,9 @@ pub use request::{
 };
 pub use rules::{NOT_FINAL, Rules};
 pub use segments::{Rank, Segment};
+pub use sessions::{Forgotten, SessionEnd, SessionFigures, SessionOwner, SessionReport, SessionRow};
 pub use shard::chores::{Chore, ChoreKind};
-pub use shard::departing::SlotsCopy;
+pub use shard::departing::{SessionsCopy, SlotsCopy};
 pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};
 pub use shard::replies::LARGE_VOTE;

@@ -25,7 +25,7 @@ use super::shard::replies;
 use super::shard::{Fate, Shard};
 use super::users::Users;
 use super::values::stream;
-use super::{Command, Decision, Libraries, Rules};
+use super::{Command, Decision, Libraries, Rules, SessionReport};
 use quorate_base::{AttemptId, Millis, Mutant, Reply, RequestId, mutant};
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -67,6 +67,8 @@ pub enum Read {
     Settings,
     /// For a shard: the changes that it has captured for a feed, from this number on. Only under [`Rules::FEEDS`].
     Captured { feed: u64, from: u64 },
+    /// For any group: what it knows about the session of this id. Only under [`Rules::LASTING_SESSIONS`].
+    Session(RequestId),
 }
 
 /// The value and expiry of a key, or `None` if it is absent.
@@ -114,6 +116,7 @@ pub enum Seen {
     },
     Settings(Arc<StoredSettings>),
     Captured(Box<Page>),
+    Session(SessionReport),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -159,6 +162,7 @@ impl Shard {
                 Ok(_) => ReadOutcome::Ready(self.read_pipeline(commands, *seed, *misses, *since, now)),
                 Err(outcome) => *outcome,
             },
+            Read::Session(id) => ReadOutcome::Ready(Seen::Session(self.head.sessions.report(*id))),
             Read::Status(id) => ReadOutcome::Ready(Seen::Request(self.fate(*id))),
             Read::Staged(_) | Read::Map(_) | Read::Users(_) | Read::Settings => {
                 ReadOutcome::Ready(Seen::Nothing)

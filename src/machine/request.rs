@@ -13,6 +13,7 @@ use super::feed::FeedStep;
 use super::keyspace::object::KEY_COST;
 use super::map::{MapChange, MapRefusal};
 use super::members::Member;
+use super::sessions::{Record, SessionEnd};
 use super::settings::SettingsChange;
 use super::slots::SlotStep;
 use super::users::UsersChange;
@@ -111,6 +112,8 @@ pub enum Body {
     Feeds(Box<FeedStep>),
     /// Shard: later commands of this entry may let the shard grow by so much `from` this size (`shard/room.rs`).
     Room { room: Room, from: u64 },
+    /// Any group: drop the replies of a session that its client has closed.
+    EndSession(SessionEnd),
 }
 
 /// How the commands of a [`Body::Run`] depend on each other.
@@ -217,8 +220,7 @@ pub enum Decision {
     Abort,
 }
 
-impl Decision {
-    /// Approximate size in bytes, for limits.
+impl Record for Decision {
     fn weight(&self) -> usize {
         match self {
             Decision::Commit { participants, .. } => {
@@ -290,6 +292,16 @@ pub enum Response {
     MapRefused(MapRefusal),
 }
 
+impl Response {
+    /// Approximate size of its replies in bytes.
+    pub(crate) fn replies_weight(&self) -> usize {
+        match self {
+            Response::Replies(replies) => replies.iter().map(Reply::weight).sum(),
+            _ => 0,
+        }
+    }
+}
+
 /// Bytes of memory that a command may add: its arguments, and the overhead of its keys.
 fn growth(command: &Command) -> u64 {
     let keys = match command.touches() {
@@ -359,7 +371,7 @@ impl Request {
     #[must_use]
     pub fn is_follow_up(&self) -> bool {
         match &self.body {
-            Body::Finish(_) | Body::Retire(_) | Body::Forget(_) | Body::Used(_) => true,
+            Body::Finish(_) | Body::Retire(_) | Body::Forget(_) | Body::Used(_) | Body::EndSession(_) => true,
             Body::Decide(decide) => decide.acknowledged,
             Body::Feeds(step) => matches!(**step, FeedStep::Trim { .. }),
             _ => false,
@@ -441,6 +453,7 @@ impl Request {
             | Body::Sweep
             | Body::Retire(_)
             | Body::Withdraw
+            | Body::EndSession(_)
             | Body::Room { .. }
             | Body::Full
             | Body::Rules(_)

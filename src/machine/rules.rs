@@ -132,6 +132,9 @@ impl Rules {
     pub const PROTECTED_KEYS: Rules = Rules::RELEASE_0_3;
     /// The rules of release 0.4.0.
     pub const RELEASE_0_4: Rules = Rules(6);
+    /// Reply tables drop no live session, sessions end and have owners, and they keep their age when they move (`sessions/`). Of the same
+    /// release as [`Rules::RELEASE_0_4`].
+    pub const LASTING_SESSIONS: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -183,6 +186,8 @@ impl Request {
             } => (&commands[..], conditions),
             Body::Prepare(prepare) => (&prepare.commands[..], &prepare.conditions),
             Body::Slots(step) if matches!(**step, SlotStep::Repair(_)) => return Rules::RECOVERY,
+            Body::Slots(step) if step.has_sessions() => return Rules::LASTING_SESSIONS,
+            Body::EndSession(_) => return Rules::LASTING_SESSIONS,
             Body::Slots(_) => return Rules::MOVING_SLOTS,
             Body::Settings(_) => return Rules::STORED_SETTINGS,
             Body::Recovered(_) => return Rules::RECOVERY,

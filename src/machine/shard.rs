@@ -48,7 +48,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::head::Head;
 use self::parked::Parked;
-use self::recorded::Answered;
+pub(crate) use self::recorded::Answered;
 use self::warming::warm;
 use super::Command;
 use super::functions::Libraries;
@@ -250,6 +250,7 @@ impl Shard {
             self.open_overdue();
         }
         self.forget_finished();
+        self.head.sessions.pass_time(self.head.time, self.keyspace.rules);
         self.refuse_overdue(&mut applying);
         warm(&self.keyspace, &self.head.prepared, &batch.requests);
         for (at, request) in (0..).zip(batch.requests) {
@@ -267,7 +268,7 @@ impl Shard {
     }
 
     fn request(&mut self, ticket: Ticket, request: Request, applying: &mut Applying) {
-        if matches!(request.body, Body::Withdraw) && self.is_forgotten(request.id) {
+        if self.is_forgotten(&request) {
             return applying.out.push((ticket, Response::Refused(Refusal::Finished)));
         }
         if self.answer_by_number(ticket, &request, applying) {
@@ -303,6 +304,10 @@ impl Shard {
                 self.remember(request.id, &response);
                 Some(response)
             }
+            Body::EndSession(end) => {
+                self.head.sessions.end(*end, self.head.time);
+                Some(Response::Done)
+            }
             Body::Rules(rules) => Some(self.follow(*rules, applying.version)),
             Body::Functions(change) => Some(self.change_functions(change, request.id, applying.index)),
             Body::Slots(_) => self.move_slots(request, applying),
@@ -332,6 +337,9 @@ impl Shard {
             self.head.removals.note_buckets(true, [], version);
             self.head.note_write(version);
         }
+        self.head
+            .sessions
+            .follow(self.keyspace.rules, rules, self.head.time);
         self.keyspace.follow(rules)
     }
 
@@ -342,7 +350,8 @@ impl Shard {
             return false;
         }
         let Some(id) = request.id else { return false };
-        let response = match self.head.sessions.look_up(id, request.below, self.head.time) {
+        let (now, rules) = (self.head.time, self.keyspace.rules);
+        let response = match self.head.sessions.look_up(id, request.below, now, rules) {
             Known::New => return false,
             Known::Seen(Answered::Done(response)) => Response::clone(response),
             Known::Seen(&Answered::Parked(first)) => {
@@ -372,10 +381,14 @@ impl Shard {
         (!self.head.locks.in_the_way(&scope).is_empty()).then(|| scope.detached())
     }
 
-    /// Whether the request may have been executed and forgotten with its session, so that refusing it would prove nothing. Must be called
-    /// before `Sessions::look_up`, which creates the session.
-    fn is_forgotten(&self, id: Option<RequestId>) -> bool {
-        id.is_none_or(|id| self.head.sessions.may_have_forgotten(id.session))
+    /// Whether the request may have been executed and forgotten with its session, so that it must neither run nor be told as refused. Must
+    /// be called before `Sessions::look_up`, which creates the session.
+    fn is_forgotten(&self, request: &Request) -> bool {
+        let (sessions, is_withdrawal) = (&self.head.sessions, matches!(request.body, Body::Withdraw));
+        request.id.map_or(is_withdrawal, |id| {
+            sessions.is_stray(id, request.deadline)
+                || is_withdrawal && sessions.may_have_dropped(id.session, self.keyspace.rules)
+        })
     }
 
     pub(super) fn remember(&mut self, id: Option<RequestId>, response: &Response) {

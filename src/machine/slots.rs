@@ -27,7 +27,8 @@ pub use set::SlotSet;
 use super::SlotRepair;
 use super::keyspace::{Object, Value};
 use super::request::Response;
-use quorate_base::{Millis, Reply, RequestId, SessionId};
+use crate::sessions::{Forgotten, SessionRow};
+use quorate_base::{Millis, RequestId, SessionId};
 
 /// Which slots a shard serves. Part of its replicated state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,8 +136,12 @@ pub enum Arrival {
         below: u64,
         response: Response,
     },
-    /// The client has finished all its requests with smaller numbers.
+    /// The client has finished all its requests with smaller numbers. Before [`Rules::LASTING_SESSIONS`](crate::Rules::LASTING_SESSIONS).
     Finished { session: SessionId, below: u64 },
+    /// A client's session, with its watermark and its age. Its replies follow.
+    Session(SessionRow),
+    /// What the shard keeps of the sessions that it has forgotten.
+    Forgotten(Forgotten),
 }
 
 impl SlotStep {
@@ -144,6 +149,12 @@ impl SlotStep {
     #[must_use]
     pub fn is_import(&self) -> bool {
         matches!(self, SlotStep::Import { .. })
+    }
+
+    /// Whether the step brings sessions with their ages.
+    pub(crate) fn has_sessions(&self) -> bool {
+        let is_of_sessions = |item: &Arrival| matches!(item, Arrival::Session(_) | Arrival::Forgotten(_));
+        matches!(self, SlotStep::Import { items, .. } if items.iter().any(is_of_sessions))
     }
 
     /// Approximate size in a log entry, in bytes, for limits.
@@ -166,11 +177,9 @@ impl Arrival {
             Arrival::Set { key, object } => key.len() + object.value().weight(),
             Arrival::More { key, piece } => key.len() + piece.weight(),
             Arrival::Remove { key } => key.len(),
-            Arrival::Reply { response, .. } => match response {
-                Response::Replies(replies) => replies.iter().map(Reply::weight).sum(),
-                _ => 0,
-            },
-            Arrival::Finished { .. } => 0,
+            Arrival::Reply { response, .. } => response.replies_weight(),
+            Arrival::Finished { .. } | Arrival::Session(_) => 0,
+            Arrival::Forgotten(forgotten) => forgotten.weight(),
         }
     }
 }

@@ -9,21 +9,23 @@ use super::feed::{self, Queues};
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Record, Slot, Value};
 use super::map::ClusterMap;
 use super::members::Claims;
+use super::sessions::{Record as SessionRecord, SessionSection, Sessions};
 use super::settings::StoredSettings;
-use super::shard::{Head, Shard};
+use super::shard::{Answered, Head, Shard};
 use super::slots::SlotState;
 use super::users::Users;
 use super::values::Text;
-use super::{Coordinator, Libraries, Machine, Rules};
+use super::{Coordinator, Decision, Libraries, Machine, Rules};
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
 /// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys, no chunked
-/// strings and no feeds, 11 nothing of rules 5. All others are refused.
-const FORMAT_VERSION: u32 = 12;
+/// strings and no feeds, 11 nothing of rules 5, 12 nothing of rules 6. All others are refused.
+const FORMAT_VERSION: u32 = 13;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
+const FORMAT_WITH_SESSIONS_IN_HEAD: u32 = 12;
 const FORMAT_WITHOUT_SEGMENTS: u32 = 11;
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
 const FORMAT_WITH_ONE_DATABASE: u32 = 9;
@@ -68,6 +70,10 @@ enum Section<S, H, C, M, L> {
     Captured(feed::Section),
     /// Follows a shard's head if its last writes have only removed expired keys: the version of the write before them.
     BeforeSweeps(u64),
+    /// Follows a shard's head: a part of its reply table, which is then empty in the head.
+    Replies(SessionSection<Answered>),
+    /// The same for a coordinator.
+    Outcomes(SessionSection<Decision>),
 }
 
 /// An immutable copy of the state.
@@ -201,12 +207,13 @@ impl Frozen {
     /// The oldest format that has all that this state needs.
     fn format(&self) -> u32 {
         match self {
+            _ if self.rules() >= Rules::RELEASE_0_4 => FORMAT_VERSION,
             Frozen::Coordinator(coordinator)
                 if coordinator.settings().version() > 0 || !coordinator.claims.is_empty() =>
             {
                 FORMAT_WITHOUT_SEGMENTS
             }
-            Frozen::Shard { rules, .. } if *rules >= Rules::SEGMENTS => FORMAT_VERSION,
+            Frozen::Shard { rules, .. } if *rules >= Rules::SEGMENTS => FORMAT_WITH_SESSIONS_IN_HEAD,
             Frozen::Shard { rules, .. } if *rules >= Rules::COMPACT_VALUES => FORMAT_WITHOUT_SEGMENTS,
             Frozen::Shard { databases, slots, .. }
                 if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
@@ -239,32 +246,21 @@ impl Frozen {
             write(&Section::Rules(self.rules()))?;
         }
         match self {
-            Frozen::Coordinator(coordinator) => {
-                write(&Section::Coordinator(&coordinator))?;
-                if let Some(map) = coordinator.map() {
-                    write(&Section::Map(map.clone()))?;
-                }
-                if coordinator.users().version() > 0 {
-                    write(&Section::Users(Arc::clone(coordinator.users())))?;
-                }
-                if coordinator.settings().version() > 0 {
-                    write(&Section::Settings(Arc::clone(coordinator.settings())))?;
-                }
-                if !coordinator.claims.is_empty() {
-                    write(&Section::Claims(coordinator.claims.clone()))?;
-                }
-                Ok(())
-            }
+            Frozen::Coordinator(coordinator) => write_coordinator(*coordinator, &mut write),
             Frozen::Shard {
-                head,
+                rules,
+                mut head,
                 libraries,
                 slots,
                 databases,
                 has_uses,
                 queues,
-                ..
             } => {
+                let sessions = taken_apart(&mut head.sessions, rules);
                 write(&Section::Shard(&head))?;
+                for section in sessions.iter().flat_map(Sessions::sections) {
+                    write(&Section::Replies(section))?;
+                }
                 if let Some(version) = head.before_sweeps {
                     write(&Section::BeforeSweeps(version))?;
                 }
@@ -302,6 +298,35 @@ enum Piece<'a> {
 
 type Out<'a> =
     Section<&'a [(Text<'a>, Piece<'a>)], &'a Head, &'a Coordinator, (Text<'a>, Value), &'a Libraries>;
+
+/// Takes a reply table out of its head, if it has sections of its own under these rules.
+fn taken_apart<T: SessionRecord>(table: &mut Sessions<T>, rules: Rules) -> Option<Sessions<T>> {
+    (rules >= Rules::LASTING_SESSIONS).then(|| std::mem::take(table))
+}
+
+fn write_coordinator<E>(
+    mut coordinator: Coordinator,
+    write: &mut impl FnMut(&Out<'_>) -> Result<(), E>,
+) -> Result<(), E> {
+    let outcomes = taken_apart(&mut coordinator.outcomes, coordinator.rules);
+    write(&Section::Coordinator(&coordinator))?;
+    for section in outcomes.iter().flat_map(Sessions::sections) {
+        write(&Section::Outcomes(section))?;
+    }
+    if let Some(map) = coordinator.map() {
+        write(&Section::Map(map.clone()))?;
+    }
+    if coordinator.users().version() > 0 {
+        write(&Section::Users(Arc::clone(coordinator.users())))?;
+    }
+    if coordinator.settings().version() > 0 {
+        write(&Section::Settings(Arc::clone(coordinator.settings())))?;
+    }
+    if !coordinator.claims.is_empty() {
+        write(&Section::Claims(coordinator.claims.clone()))?;
+    }
+    Ok(())
+}
 
 fn write_slot<E>(
     slot: &Slot,
@@ -384,11 +409,14 @@ impl Thaw {
                 Section::Format(FORMAT_OLDEST..=FORMAT_VERSION) => self.versioned = true,
                 Section::Format(other) => return Err(format!("snapshot format {other} is not known here")),
                 Section::Shard(head) => self.head = Some(head),
-                Section::BeforeSweeps(version) => {
-                    self.head
-                        .as_mut()
-                        .ok_or("a shard's head is missing")?
-                        .before_sweeps = Some(version);
+                Section::BeforeSweeps(version) => self.head()?.before_sweeps = Some(version),
+                Section::Replies(section) => self.head()?.sessions.load(section),
+                Section::Outcomes(section) => {
+                    let coordinator = self.coordinator.as_mut();
+                    coordinator
+                        .ok_or("a coordinator's head is missing")?
+                        .outcomes
+                        .load(section);
                 }
                 Section::Coordinator(coordinator) => self.coordinator = Some(coordinator),
                 Section::Database { number, placed } => {
@@ -414,6 +442,10 @@ impl Thaw {
         }
         self.buffer.drain(..at);
         Ok(())
+    }
+
+    fn head(&mut self) -> Result<&mut Head, &'static str> {
+        self.head.as_mut().ok_or("a shard's head is missing")
     }
 
     /// Returns the state after the last bytes.

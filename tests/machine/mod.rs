@@ -35,6 +35,7 @@ mod replay;
 mod replies;
 mod rules;
 mod scanning;
+mod sessions;
 mod slots;
 mod snapshot;
 mod stamps;

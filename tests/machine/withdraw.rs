@@ -1,7 +1,7 @@
 //! `Withdraw` asks for the outcome of a request, and has it refused for good if it was not executed. The answer
 //! "refused" must be certain.
 
-use quorate_base::bounds::{SESSION_IDLE_MS, SESSION_REPLIES_MAX, SESSIONS_MAX};
+use quorate_base::bounds::{RELEASED_SESSIONS_MAX, SESSION_IDLE_MS, SESSION_REPLIES_MAX};
 use quorate_base::{GroupId, Reply, RequestId};
 use quorate_machine::users::UsersChange;
 use quorate_machine::{Body, Decision, Fate, Refusal, Request, Response, Rules, Stage, Staged, State, Wait};
@@ -168,16 +168,17 @@ fn a_withdrawal_fails_if_its_session_has_too_many_replies() {
 
 /// A full table may have dropped a session together with the replies of executed requests.
 #[test]
-fn the_outcome_is_unknown_if_the_session_may_have_been_forgotten() {
+fn under_released_rules_a_full_table_drops_sessions() {
+    RELEASED_SESSIONS_MAX.set(48);
     for group in [SHARD, COORDINATOR] {
-        let mut talk = Talk::new(group);
+        let mut talk = Talk::under(group, Rules::RELEASE_0_3);
         let other = |session: u128, body: Body| {
             let mut request = Request::anonymous(body);
             request.id = Some(RequestId { session, seq: 1 });
             request
         };
         let first = 1000;
-        let all = (0..SESSIONS_MAX.get() as u128).map(|n| other(first + n, Body::Withdraw));
+        let all = (0..RELEASED_SESSIONS_MAX.get() as u128).map(|n| other(first + n, Body::Withdraw));
         talk.entry(all.collect());
         let gone = other(1, Body::Withdraw);
         for _ in 0..2 {

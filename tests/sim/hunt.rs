@@ -80,6 +80,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Busy => &crate::OF_BUSY_KEYS,
         Hunt::Sick => &crate::OF_SICKNESS,
         Hunt::Steps => &crate::OF_STEPS,
+        Hunt::Closes => &crate::OF_CLOSES,
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
         Hunt::Abandoned => &crate::OF_ABANDONED,
@@ -191,6 +192,8 @@ fn the_simulation_finds_the_faults_of_pipelines() {
 #[ignore = "extended suite"]
 fn the_simulation_finds_the_faults_of_resumable_connections() {
     for (mutant, failure) in [
+        (Mutant::FirstStepWrites, "not exactly once: a late copy"),
+        (Mutant::UnansweredCopiesIgnored, "not exactly once: a late copy"),
         (Mutant::StepsUnnumbered, "not exactly once"),
         (Mutant::LostWatchForgotten, "EXEC has run"),
         (Mutant::BlockingCopyWaits, "not exactly once: a pop"),

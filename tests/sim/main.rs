@@ -28,6 +28,7 @@ mod blocked;
 mod busy;
 mod calls;
 mod client;
+mod closing;
 mod connections;
 mod crowding;
 mod disk;
@@ -263,6 +264,11 @@ const OF_STEPS: Runs = Runs {
     test: "resumable_connections_run_each_write_once",
     seeds: 2,
     draw: Profile::draw_resuming,
+};
+const OF_CLOSES: Runs = Runs {
+    test: "no_copy_of_a_step_runs_after_its_session_has_ended",
+    seeds: 2,
+    draw: Profile::draw_closing,
 };
 /// One run for each feature.
 const OF_ROUNDS: Runs = Runs {
@@ -691,6 +697,14 @@ fn resumable_connections_run_each_write_once() {
             "elements popped in steps",
         ];
         check_rare(&OF_STEPS, (&all, seeds), &rare);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn no_copy_of_a_step_runs_after_its_session_has_ended() {
+    if let Some((all, seeds)) = run_all(&OF_CLOSES) {
+        check_rare(&OF_CLOSES, (&all, seeds), &["steps held up", "sessions ended"]);
     }
 }
 

@@ -83,6 +83,8 @@ pub enum Scenario {
     Unanswered,
     /// Clients have resumable connections, which are cut beside random faults (`resuming.rs`).
     Resuming,
+    /// Resumable connections quit while copies of their steps are on their way (`closing.rs`).
+    Closing,
     /// Nodes stand still for a while (`pauses.rs`).
     Pausing,
     /// A single fault may cost only so much time, or no election (`availability.rs`).

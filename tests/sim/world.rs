@@ -209,6 +209,7 @@ impl World<'_> {
             Scenario::Available(incident) => self.have_an_incident(incident),
             Scenario::Sick(ailments) => self.have_faults_stay(ailments),
             Scenario::Resuming => self.have_clients_resume(),
+            Scenario::Closing => self.have_clients_quit(),
             Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),
             Scenario::Amnesia if self.rng.random_bool(0.5) => self.have_entries_forgotten(),

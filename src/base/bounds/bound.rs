@@ -61,8 +61,9 @@ impl Bound {
         self.note_if(used > self.get())
     }
 
+    /// Notes that the bound is reached if `is_reached`, and returns that.
     #[inline]
-    fn note_if(&self, is_reached: bool) -> bool {
+    pub fn note_if(&self, is_reached: bool) -> bool {
         if is_reached {
             self.note_reached();
         }

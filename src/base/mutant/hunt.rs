@@ -63,6 +63,10 @@ pub enum Hunt {
     Expiries,
     /// `tests/machine/protection.rs`.
     Evictions,
+    /// `tests/machine/sessions.rs`.
+    Sessions,
+    /// `tests/sim/closing.rs`.
+    Closes,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

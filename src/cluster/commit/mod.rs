@@ -7,6 +7,7 @@ pub(crate) mod driver;
 pub(crate) mod drivers;
 pub(crate) mod forgetting;
 pub(crate) mod numbering;
+pub(crate) mod open_sessions;
 pub(crate) mod outcomes;
 pub(crate) mod recovery;
 pub(crate) mod settling;

@@ -79,7 +79,13 @@ impl Executor {
             let next;
             (one, next) = match (route, self.forwarder.home_of(&one.job)) {
                 (_, Some(home)) => Box::pin(self.forwarder.forward(one, home)).await?,
-                (Route::Merge | Route::Compute { .. }, None) => self.batches.try_job(one).await?,
+                (Route::Merge | Route::Compute { .. }, None) => {
+                    if let Some(number) = one.job.number {
+                        let open = &self.records.writer.open_sessions;
+                        open.note(number.id.session, number.coordinator);
+                    }
+                    self.batches.try_job(one).await?
+                }
                 _ => {
                     let tried = Box::pin(self.plans.attempt_plan(&mut one.job, route, asked)).await;
                     let next = one.job.after(tried, Instant::now() >= asked.deadline);

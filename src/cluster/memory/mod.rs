@@ -116,6 +116,11 @@ impl Memory {
         self.inner.guard.limit()
     }
 
+    /// The lower one of `maxmemory` and what the machine leaves for keys. `None`: there is neither.
+    pub(crate) fn tightest_limit(&self) -> Option<u64> {
+        self.inner.fullnesses.mine().map(|mine| mine.limit)
+    }
+
     /// Whether commands for a shard that this node leads can be refused without a log entry: all of them need memory,
     /// the machine has none, and the policy is `noeviction`.
     #[must_use]

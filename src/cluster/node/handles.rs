@@ -17,6 +17,8 @@ use crate::rpc::known_users::KnownUsers;
 use crate::services::copying::Copier;
 use crate::services::leaving::Leaving;
 use crate::services::outcome::OutcomeLookup;
+use crate::services::questions::Questions;
+use crate::services::sessions::ClientSessions;
 use crate::services::settings::ClusterSettings;
 use crate::services::users::ClusterUsers;
 use quorate_base::{Millis, Result};
@@ -40,6 +42,16 @@ impl Node {
     #[must_use]
     pub fn lookup(&self) -> &OutcomeLookup {
         &self.parts().services.lookup
+    }
+
+    #[must_use]
+    pub fn sessions(&self) -> &ClientSessions {
+        &self.parts().services.sessions
+    }
+
+    #[must_use]
+    pub fn questions(&self) -> &Questions {
+        &self.parts().services.questions
     }
 
     #[must_use]

@@ -37,6 +37,8 @@ use crate::services::chores::Chores;
 use crate::services::copying::Copier;
 use crate::services::leaving::Leaving;
 use crate::services::outcome::OutcomeLookup;
+use crate::services::questions::Questions;
+use crate::services::sessions::ClientSessions;
 use crate::services::settings::ClusterSettings;
 use crate::services::users::ClusterUsers;
 use quorate_config::Config;
@@ -314,6 +316,8 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
 /// The components of `services/`.
 pub(crate) struct Services {
     pub lookup: Arc<OutcomeLookup>,
+    pub sessions: Arc<ClientSessions>,
+    pub questions: Questions,
     pub copier: Arc<Copier>,
     pub chores: Arc<Chores>,
     pub cluster_users: Arc<ClusterUsers>,
@@ -327,6 +331,17 @@ fn services(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching) -> Servic
         router: router.clone(),
         planner: Arc::clone(&basics.planner),
     });
+    let sessions = Arc::new(ClientSessions::new(
+        router.clone(),
+        Arc::clone(wiring.groups),
+        Arc::clone(&basics.planner),
+        Arc::clone(&basics.writer),
+        state.memory.clone(),
+    ));
+    let questions = Questions {
+        lookup: Arc::clone(&lookup),
+        sessions: Arc::clone(&sessions),
+    };
     let copier = Arc::new(Copier {
         router: router.clone(),
         planner: Arc::clone(&basics.planner),
@@ -357,6 +372,8 @@ fn services(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching) -> Servic
     });
     Services {
         lookup,
+        sessions,
+        questions,
         copier,
         chores,
         cluster_users,

@@ -240,6 +240,7 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
+            PeerRequest::Read(Read::Session(_)) => 20,
             PeerRequest::Read(read) if read.is_watch() => 19,
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)

@@ -94,6 +94,7 @@ pub(super) struct Inner {
     pub(super) bypasses_replicas: AtomicBool,
     stalls: Stalls,
     abandoned: Count,
+    unanswered: Count,
     pub(super) service: Arc<dyn Service>,
 }
 
@@ -124,6 +125,7 @@ impl Router {
                 bypasses_replicas: AtomicBool::new(false),
                 stalls: Stalls::new(),
                 abandoned: Count::default(),
+                unanswered: Count::default(),
                 service,
             }),
         }
@@ -153,6 +155,11 @@ impl Router {
 
     pub(crate) fn abandoned(&self) -> &Count {
         &self.inner.abandoned
+    }
+
+    /// Counts the clients' writes that were sent and got no answer. A copy of each may still be on its way.
+    pub(crate) fn unanswered(&self) -> &Count {
+        &self.inner.unanswered
     }
 
     /// The steps of requests that took long on this node.
@@ -236,6 +243,7 @@ impl Router {
                 GroupError::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
                 GroupError::Unknown(why) | GroupError::Stopped(why) => {
                     if sent {
+                        self.unanswered().add(u64::from(ask.is_for_callers()));
                         open = Some(why.clone());
                     }
                     last = why.into();

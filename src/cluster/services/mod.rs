@@ -4,6 +4,8 @@ pub(crate) mod chores;
 pub(crate) mod copying;
 pub(crate) mod leaving;
 pub(crate) mod outcome;
+pub(crate) mod questions;
+pub(crate) mod sessions;
 pub(crate) mod settings;
 pub(crate) mod users;
 

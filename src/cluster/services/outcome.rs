@@ -14,6 +14,9 @@
 //! transaction that asks to be staged. The refusal of a single group is not enough, because an earlier lookup
 //! may not have reached the others. Shards that are created later get the refusals together with their first slots.
 //!
+//! All of this is for recent ids, which no group has forgotten, and for sessions as the cluster records them. `questions.rs` deals with
+//! the ids that users name.
+//!
 //! These answers are no refusals: *finished* (it may have been executed and forgotten), *full* (the refusal was
 //! not recorded), *parked* (it may still run), *staged* (it may be committed), and no answer.
 
@@ -38,7 +41,7 @@ use quorate_machine::{Decision, Fate, Read, Refusal, Response, Seen};
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Time for one lookup, even if `TXN WAIT` has a shorter timeout.
-const LOOK: Duration = Duration::from_millis(500);
+pub(super) const LOOK: Duration = Duration::from_millis(500);
 /// Time for the shards to finish a transaction that was settled.
 const RECOVER: Duration = Duration::from_secs(1);
 
@@ -148,7 +151,7 @@ impl OutcomeLookup {
     }
 
     /// The groups that may have executed a request with this id.
-    fn executors(&self, id: RequestId) -> Vec<GroupId> {
+    pub(super) fn executors(&self, id: RequestId) -> Vec<GroupId> {
         let all = self.router.all_groups();
         match gateway_of(id.session) {
             Some((node, group)) if self.planner.has_had(node) && all.contains(&group) => vec![group],

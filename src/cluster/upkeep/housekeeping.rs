@@ -327,11 +327,14 @@ fn may_lead(linked: &[NodeId], before: &[NodeId], hellos: &BTreeMap<NodeId, Peer
     linked.iter().copied().filter(stands).collect()
 }
 
-/// Whether this node leads the group and should log expired keys or overdue requests. `active`: expired keys are
+/// Whether this node leads the group and should log expired keys, idle sessions or overdue requests. `active`: expired keys are
 /// removed even if nobody reads them.
 fn is_due(group: &Group, active: bool) -> bool {
     let now = group.now();
     let due = |machine: &Machine| {
+        if machine.has_idle_sessions(now) {
+            return Some(true);
+        }
         let shard = machine.as_shard()?;
         let locks = shard.locks();
         let keys = || {

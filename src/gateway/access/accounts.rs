@@ -9,6 +9,7 @@ use super::limits::ConnectionPermit;
 use super::selector::Selector;
 use super::user::User;
 use quorate_cluster::KnownUsers;
+use quorate_machine::SessionOwner;
 use quorate_machine::feed::{replication_key, standby_key};
 use quorate_machine::users::Users;
 
@@ -152,6 +153,11 @@ impl Default for Login {
 }
 
 impl Login {
+    /// The user as the owner of its numbered requests.
+    pub(crate) fn session_owner(&self) -> SessionOwner {
+        SessionOwner::named(&self.account.name)
+    }
+
     /// The user of a new connection: the one with the name in the client's certificate (`certified`), or else `default`.
     #[must_use]
     pub(crate) fn begin(accounts: &Accounts, certified: Option<&str>) -> Login {

@@ -4,17 +4,19 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::access::accounts::Login;
+use crate::shared::Shared;
 use quorate_base::limits::TXN_WAIT_MS_MAX;
 use quorate_base::{GroupId, Millis, Reply, TxnId};
-use quorate_cluster::{Known, Node, Overview, TransactionRow, status};
-use quorate_machine::Row;
+use quorate_cluster::{Asker, Known, Node, Overview, Question, TransactionRow, status};
+use quorate_machine::{Row, SessionOwner};
 
-const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id, \
-                     TXN WAIT id ms, TXN RESOLVE id.";
+const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id [RECENT], \
+                     TXN WAIT id ms [RECENT], TXN RESOLVE id [RECENT].";
 
 type Fields = Vec<(Reply, Reply)>;
 
-pub(crate) async fn txn(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn txn(node: &Node, shared: &Shared, login: &Login, args: &[Bytes]) -> Reply {
     let Some((sub, rest)) = args.split_first() else {
         return Reply::err(USAGE);
     };
@@ -28,20 +30,45 @@ pub(crate) async fn txn(node: &Node, args: &[Bytes]) -> Reply {
             Err(why) => return Reply::err(format!("ERR {why}")),
         },
     };
-    match (sub.as_slice(), &rest[1..]) {
-        (b"info", []) => info(node, id).await,
-        (b"status", []) => match node.lookup().status_of(id).await {
-            Ok(known) => word(known),
-            Err(error) => Reply::err(error.to_string()),
-        },
-        (b"resolve", []) => word(node.lookup().resolve_now(id).await),
+    let (rest, is_recent) = match &rest[1..] {
+        [rest @ .., last] if last.eq_ignore_ascii_case(b"recent") => (rest, true),
+        rest => (rest, false),
+    };
+    let asker = asker(node, shared, login, is_recent);
+    let question = match (sub.as_slice(), rest) {
+        (b"info", []) if !is_recent => return info(node, id, &asker).await,
+        (b"status", []) => Question::Status,
+        (b"resolve", []) => Question::Resolve,
         (b"wait", [ms]) => match limit(ms) {
-            Some(limit) => word(node.lookup().wait_for(id, limit).await),
-            None => Reply::err(format!(
-                "ERR the timeout of TXN WAIT must be 0 to {TXN_WAIT_MS_MAX} milliseconds"
-            )),
+            Some(limit) => Question::Wait(limit),
+            None => {
+                return Reply::err(format!(
+                    "ERR the timeout of TXN WAIT must be 0 to {TXN_WAIT_MS_MAX} milliseconds"
+                ));
+            }
         },
-        _ => Reply::err(USAGE),
+        _ => return Reply::err(USAGE),
+    };
+    match node.questions().answer(id, &asker, question).await {
+        Ok(known) => word(known),
+        Err(error) => Reply::err(error.to_string()),
+    }
+}
+
+/// Whoever may run `TXN RESOLVE` may settle the requests of all users.
+fn asker(node: &Node, shared: &Shared, login: &Login, is_recent: bool) -> Asker {
+    let resolves = ["TXN", "RESOLVE", "id"].map(Bytes::from);
+    let everybody = || {
+        let accounts = shared.doors.accounts(node.users());
+        accounts
+            .iter()
+            .map(|account| SessionOwner::named(&account.name))
+            .collect()
+    };
+    Asker {
+        user: login.session_owner(),
+        administers: login.account.user.check(&resolves).is_ok().then(everybody),
+        is_recent,
     }
 }
 
@@ -127,9 +154,12 @@ fn under_way(known: &TransactionRow, now: Millis) -> Fields {
 }
 
 /// All that is known about a transaction. Unlike `TXN STATUS`, this never decides it.
-async fn info(node: &Node, id: TxnId) -> Reply {
-    let ((known, unasked), overview) =
-        futures::join!(node.lookup().known_of(id), status::overview(node, Some(id)));
+async fn info(node: &Node, id: TxnId, asker: &Asker) -> Reply {
+    let recorded = node.questions().recorded_id(id, asker).await;
+    let ((known, unasked), overview) = futures::join!(
+        node.lookup().known_of(recorded),
+        status::overview(node, Some(recorded))
+    );
     let rows = overview
         .rows()
         .map(|(at, row)| Reply::Map(row_fields(*at, row, overview.at)));

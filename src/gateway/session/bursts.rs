@@ -214,10 +214,10 @@ impl Session {
 
     /// Adds the command inside `QUORATE CALL` to the burst. Returns its name for `CLIENT LIST`.
     async fn take_call(&mut self, mut request: Vec<Bytes>, burst: &mut Burst) -> Option<&'static str> {
-        let number = self
-            .check_rights(&request)
-            .map_err(|refused| refused.reply())
-            .and_then(|()| numbered::clients_number(&self.node, "CALL", &request[2..WORDS]));
+        let number = match self.check_rights(&request) {
+            Ok(()) => numbered::users_number(&self.node, &self.state.login, "CALL", &request[2..WORDS]).await,
+            Err(refused) => Err(refused.reply()),
+        };
         let request = request.split_off(WORDS);
         let Some(spec) = commands::find(&request[0]) else {
             let why = "ERR CALL takes only commands that read or write keys";

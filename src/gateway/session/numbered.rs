@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use crate::access::accounts::Login;
 use quorate_base::{Reply, RequestId, gateway_of};
 use quorate_cluster::Node;
 
@@ -50,6 +51,21 @@ pub(super) fn clients_number(
         (Some(session), Some(seq), Some(below)) if below <= seq => Ok((RequestId { session, seq }, below)),
         _ => Err(Reply::err(format!("ERR {subcommand} {WRONG_NUMBER}"))),
     }
+}
+
+/// Parses `session seq below`, and returns the number under which the cluster records the request of this user.
+///
+/// # Errors
+/// The reply, if the numbers are wrong or the session is refused.
+pub(super) async fn users_number(
+    node: &Node,
+    login: &Login,
+    subcommand: &str,
+    args: &[Bytes],
+) -> Result<(RequestId, u64), Reply> {
+    let (named, below) = clients_number(node, subcommand, args)?;
+    let id = node.sessions().admit(named, login.session_owner()).await;
+    Ok((id.map_err(|error| Reply::err(error.to_string()))?, below))
 }
 
 #[cfg(test)]

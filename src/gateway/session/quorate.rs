@@ -6,8 +6,9 @@
 
 use bytes::Bytes;
 
-use super::numbered::clients_number;
+use super::numbered::users_number;
 use super::transaction::Transaction;
+use crate::access::accounts::Login;
 use crate::burst::Order;
 use crate::commands::{backup, config, halted, hot_keys, nodes, shards, slow, status, upgrade};
 use crate::shared::Shared;
@@ -18,6 +19,7 @@ use quorate_raft::halting::Ruling;
 pub(super) async fn quorate(
     node: &Node,
     shared: &Shared,
+    login: &Login,
     order: &mut Order,
     transaction: &mut Transaction,
     args: &[Bytes],
@@ -60,7 +62,7 @@ pub(super) async fn quorate(
         }
         [sub, word] if sub.eq_ignore_ascii_case(b"pipeline") => set_order(order, word),
         [sub, number @ ..] if number.len() == 3 && sub.eq_ignore_ascii_case(b"once") => {
-            match clients_number(node, "ONCE", number) {
+            match users_number(node, login, "ONCE", number).await {
                 Ok(number) => {
                     transaction.set_number(Some(number));
                     Reply::ok()

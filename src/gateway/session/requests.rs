@@ -478,10 +478,18 @@ impl Session {
                 let number = self.transaction.take_number();
                 Box::pin(feeds::feed(&self.node, self.state.database, number, args)).await
             }
-            "txn" => txn::txn(&self.node, args).await,
+            "txn" => Box::pin(txn::txn(&self.node, &self.shared, &self.state.login, args)).await,
             "quorate" => {
                 let (order, transaction) = (&mut self.order, &mut self.transaction);
-                Box::pin(quorate(&self.node, &self.shared, order, transaction, args)).await
+                Box::pin(quorate(
+                    &self.node,
+                    &self.shared,
+                    &self.state.login,
+                    order,
+                    transaction,
+                    args,
+                ))
+                .await
             }
             _ => Box::pin(self.server_command(name, args)).await,
         }

@@ -307,7 +307,8 @@ gateway_commands! {
         effect: Ordinary, cut_off: Refuses, listed: Since("quorate-0.2.0"), tags: &[], docs: AS_REDIS,
     }
     "txn" "Quorate: LIST shows transactions under way; INFO id all that is known of one; STATUS id what became of one whose \
-            outcome was UNKNOWN; WAIT id ms waits until that is known; RESOLVE id has it decided now." {
+            outcome was UNKNOWN; WAIT id ms waits until that is known; RESOLVE id has it decided now. RECENT \
+            after the last three says that the request is less than ten minutes old." {
         group: "server", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Unchecked(nodes::TXN),
         arity: -2, flags: [NoScript, Loading, Stale], acl: [Slow], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Since(THIS_RELEASE), tags: &[],

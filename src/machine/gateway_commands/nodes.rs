@@ -284,15 +284,15 @@ subcommands! {
         effect: Ordinary, cut_off: Answers, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "txn|resolve" {
-        arity: 3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
+        arity: -3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "txn|status" {
-        arity: 3, flags: [], acl: [Slow, Transaction], keys: &[],
+        arity: -3, flags: [], acl: [Slow, Transaction], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "txn|wait" {
-        arity: 4, flags: [], acl: [Slow, Transaction], keys: &[],
+        arity: -4, flags: [], acl: [Slow, Transaction], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
 }

@@ -11,10 +11,11 @@ use crate::digest::share_at;
 use crate::keyspace::arriving::digest_in;
 use crate::keyspace::{Database, Object, Slot, Stored};
 use crate::rules::Rules;
+use crate::sessions::Sessions;
 use crate::slots::{Arrival, SlotSet};
+use quorate_base::RequestId;
 use quorate_base::database::{LEDGERS, key_in};
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
-use quorate_base::{RequestId, gateway_of};
 
 /// The keys of some slots at one moment.
 #[derive(Debug, Clone, Default)]
@@ -48,27 +49,45 @@ impl Shard {
         SlotsCopy::of(self.keyspace.arriving(), &SlotSet::all())
     }
 
-    /// What the new shard of some slots has to know besides their keys: the responses to requests that clients have numbered. It is final
-    /// once the slots are closed and [drained](Shard::is_drained).
-    pub fn recorded_replies(&self) -> impl Iterator<Item = Arrival> {
-        let of_clients = self
-            .head
-            .sessions
-            .all()
-            .filter(|(session, ..)| gateway_of(*session).is_none());
-        of_clients.flat_map(|(session, below, replies)| {
-            let reply = move |(seq, answered): (u64, &Answered)| match answered {
+    /// What the new shard of some slots has to know besides their keys. It is final once the slots are closed and
+    /// [drained](Shard::is_drained).
+    #[must_use]
+    pub fn copy_sessions(&self) -> SessionsCopy {
+        SessionsCopy {
+            table: self.head.sessions.clone(),
+            rules: self.keyspace.rules,
+        }
+    }
+}
+
+/// The sessions of clients at one moment, with the responses to their requests. It shares them with the shard.
+#[derive(Debug, Clone)]
+pub struct SessionsCopy {
+    table: Sessions<Answered>,
+    rules: Rules,
+}
+
+impl SessionsCopy {
+    pub fn arrivals(&self) -> impl Iterator<Item = Arrival> {
+        let sessions = self.table.departing().flat_map(|(row, replies)| {
+            let (session, below) = (row.session, row.below);
+            let reply = move |(id, answered): (RequestId, &Answered)| match answered {
                 Answered::Done(response) => Some(Arrival::Reply {
-                    id: RequestId { session, seq },
+                    id,
                     below,
                     response: (**response).clone(),
                 }),
                 // It is refused, and may be executed by the new shard.
                 Answered::Parked(_) => None,
             };
-            let finished = Arrival::Finished { session, below };
-            std::iter::once(finished).chain(replies.iter().filter_map(reply))
-        })
+            let first = if self.rules >= Rules::LASTING_SESSIONS {
+                Arrival::Session(row)
+            } else {
+                Arrival::Finished { session, below }
+            };
+            std::iter::once(first).chain(replies.filter_map(reply))
+        });
+        sessions.chain(self.table.forgotten().cloned().map(Arrival::Forgotten))
     }
 }
 

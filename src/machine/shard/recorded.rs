@@ -8,7 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::Shard;
 use crate::keyspace::Garbage;
 use crate::request::{Response, Ticket};
-use quorate_base::{Reply, RequestId};
+use crate::sessions::Record;
+use quorate_base::RequestId;
 
 /// Smaller replies have at most some thousand elements.
 const SHARED_BYTES_MIN: usize = 256 << 10;
@@ -24,16 +25,25 @@ pub(crate) enum Answered {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Recorded {
     Own(Response),
-    Shared(Arc<Response>),
+    /// With its weight, which takes long to find out.
+    Shared(Arc<Response>, usize),
 }
 
 impl From<Response> for Recorded {
     fn from(response: Response) -> Recorded {
-        match &response {
-            Response::Replies(all) if all.iter().map(Reply::weight).sum::<usize>() >= SHARED_BYTES_MIN => {
-                Recorded::Shared(Arc::new(response))
-            }
+        match response.replies_weight() {
+            weight @ SHARED_BYTES_MIN.. => Recorded::Shared(Arc::new(response), weight),
             _ => Recorded::Own(response),
+        }
+    }
+}
+
+impl Record for Answered {
+    fn weight(&self) -> usize {
+        match self {
+            Answered::Done(Recorded::Own(response)) => response.replies_weight(),
+            Answered::Done(Recorded::Shared(_, weight)) => *weight,
+            Answered::Parked(_) => 0,
         }
     }
 }
@@ -44,7 +54,7 @@ impl Deref for Recorded {
     fn deref(&self) -> &Response {
         match self {
             Recorded::Own(response) => response,
-            Recorded::Shared(response) => response,
+            Recorded::Shared(response, _) => response,
         }
     }
 }
@@ -64,7 +74,7 @@ impl<'de> Deserialize<'de> for Recorded {
 impl Shard {
     pub(super) fn record(&mut self, id: RequestId, response: Response) {
         let recorded = Recorded::from(response);
-        if let Recorded::Shared(response) = &recorded {
+        if let Recorded::Shared(response, _) = &recorded {
             self.large_replies.push(Arc::clone(response));
         }
         self.head.sessions.record(id, Answered::Done(recorded));

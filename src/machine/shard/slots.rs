@@ -274,8 +274,12 @@ impl Shard {
             Arrival::Reply { id, below, response } => self.import_reply(id, below, response),
             Arrival::Finished { session, below } => {
                 let id = RequestId { session, seq: below };
-                self.head.sessions.look_up(id, below, self.head.time);
+                self.head
+                    .sessions
+                    .look_up(id, below, self.head.time, self.keyspace.rules);
             }
+            Arrival::Session(row) => self.head.sessions.import(row, self.head.time),
+            Arrival::Forgotten(forgotten) => self.head.sessions.import_forgotten(&forgotten),
         }
     }
 
@@ -286,7 +290,8 @@ impl Shard {
             return;
         }
         let is_reply = |response: &Response| matches!(response, Response::Replies(_));
-        let is_news = match self.head.sessions.look_up(id, below, self.head.time) {
+        let (now, rules) = (self.head.time, self.keyspace.rules);
+        let is_news = match self.head.sessions.look_up_imported(id, below, now, rules) {
             Known::New | Known::Full => true,
             Known::Seen(Answered::Done(known)) => is_reply(&response) && !is_reply(known),
             Known::Seen(Answered::Parked(_)) | Known::Finished => false,

@@ -280,7 +280,8 @@ impl Shared {
     }
 
     fn add_up(&self, state: &mut State) {
-        let bytes = state.machine.as_shard().map_or(0, Shard::used_memory);
+        let bytes =
+            state.machine.as_shard().map_or(0, Shard::used_memory) + state.machine.session_figures().bytes;
         if bytes != state.bytes {
             self.used.change(state.bytes, bytes);
             state.bytes = bytes;

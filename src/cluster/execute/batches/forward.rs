@@ -155,10 +155,9 @@ impl Forwarder {
             Some(Visited::NeedsScripts) => Forwarded::Returned,
             None => Forwarded::Unknown,
         };
-        let counts = &self.jobs.sent_home;
-        counts
-            .looked_up
-            .add(u64::from(matches!(forwarded, Forwarded::Unknown)));
+        let (counts, is_unknown) = (&self.jobs.sent_home, matches!(forwarded, Forwarded::Unknown));
+        counts.looked_up.add(u64::from(is_unknown));
+        self.router.unanswered().add(u64::from(is_unknown));
         let next = match one.job.after_forwarding(forwarded) {
             Next::LookUp => {
                 let why = format!(

@@ -9,6 +9,7 @@ use super::number::Number;
 use super::settler::Settler;
 use super::{Ran, ShardOutcome, work_of};
 use crate::commit::numbering::Numbering;
+use crate::commit::open_sessions::OpenSessions;
 use crate::commit::outcomes::Outcomes;
 use crate::execute::planner::{Planner, WriteOptions};
 use crate::execute::time::ClusterTime;
@@ -65,6 +66,7 @@ pub(crate) struct Writer {
     numbering: Numbering,
     /// How transactions of this node's clients have ended.
     pub outcomes: Outcomes,
+    pub open_sessions: OpenSessions,
 }
 
 impl Writer {
@@ -77,6 +79,7 @@ impl Writer {
         Writer {
             numbering: Numbering::new(router.me()),
             outcomes: Outcomes::default(),
+            open_sessions: OpenSessions::default(),
             router,
             planner,
             time,
@@ -86,7 +89,10 @@ impl Writer {
 
     pub(crate) fn number(&self, id: Option<(RequestId, u64)>, group: GroupId) -> Number {
         let number = match id {
-            Some((id, below)) => Number::Clients(id, below),
+            Some((id, below)) => {
+                self.open_sessions.note(id.session, group);
+                Number::Clients(id, below)
+            }
             None => Number::Ours(self.numbering.begin(group)),
         };
         tracking::numbered(number.id());

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 
 use quorate_base::SessionId;
 use quorate_host::{Urgency, background, is_simulated};
-use quorate_machine::{Arrival, SlotsCopy};
+use quorate_machine::{Arrival, Forgotten, SessionRow, SlotsCopy};
 
 /// Limits of one log entry: so much is applied in a millisecond or two.
 const ITEMS_MAX: usize = 1000;
@@ -60,11 +60,13 @@ pub(crate) fn changes(before: Arc<SlotsCopy>, now: Arc<SlotsCopy>) -> mpsc::Rece
     receiver
 }
 
-/// The recorded replies that were sent, so that each is sent once.
+/// The sessions and recorded replies that were sent, so that each is sent once.
 #[derive(Debug, Default)]
 pub(crate) struct SentReplies {
     /// By session: its watermark, and the numbers above it.
     sessions: BTreeMap<SessionId, (u64, BTreeSet<u64>)>,
+    rows: BTreeMap<SessionId, SessionRow>,
+    forgotten: Forgotten,
 }
 
 impl SentReplies {
@@ -72,13 +74,21 @@ impl SentReplies {
     pub(crate) fn is_news(&mut self, item: &Arrival) -> bool {
         match item {
             Arrival::Reply { id, .. } => self.sessions.entry(id.session).or_default().1.insert(id.seq),
-            Arrival::Finished { session, below } => {
-                let (known, numbers) = self.sessions.entry(*session).or_default();
-                *numbers = numbers.split_off(below);
-                std::mem::replace(known, *below) != *below
+            Arrival::Finished { session, below } => self.finish(*session, *below),
+            Arrival::Session(row) => {
+                self.finish(row.session, row.below);
+                self.rows.insert(row.session, *row) != Some(*row)
             }
+            Arrival::Forgotten(now) => std::mem::replace(&mut self.forgotten, now.clone()) != *now,
             _ => true,
         }
+    }
+
+    /// Returns whether the watermark is new.
+    fn finish(&mut self, session: SessionId, below: u64) -> bool {
+        let (known, numbers) = self.sessions.entry(session).or_default();
+        *numbers = numbers.split_off(&below);
+        std::mem::replace(known, below) != below
     }
 }
 

@@ -210,13 +210,21 @@ impl Mover {
 
     /// Sends what has changed since the last copy. Returns the number of items.
     async fn send(&self, sent: &mut Sent, gently: bool) -> Result<usize, Halt> {
-        let replies = &mut sent.replies;
         let look = |shard: &Shard| {
-            let news = shard.recorded_replies().filter(|item| replies.is_news(item));
-            let news: Vec<Arrival> = news.collect();
-            (Arc::new(shard.copy_slots(&self.step.slots)), news)
+            (
+                Arc::new(shard.copy_slots(&self.step.slots)),
+                shard.copy_sessions(),
+            )
         };
-        let (now, news) = self.look(look)?;
+        let (now, sessions) = self.look(look)?;
+        let mut replies = std::mem::take(&mut sent.replies);
+        // There may be millions of sessions.
+        let find_news = async move {
+            let news: Vec<Arrival> = sessions.arrivals().filter(|item| replies.is_news(item)).collect();
+            (news, replies)
+        };
+        let news;
+        (news, sent.replies) = elsewhere(find_news).await;
         let mut count = 0;
         for chunk in chunks(news.into_iter()) {
             count += chunk.len();

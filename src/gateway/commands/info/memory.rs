@@ -29,6 +29,7 @@ pub(crate) fn memory(source: &Source<'_>) -> Vec<Line> {
         line("used_memory_dataset_perc", format!("{:.2}%", of(used, resident))),
         line("used_memory_evictable", evictable),
         line("used_memory_protected", used - evictable),
+        line("used_memory_sessions", source.node.sessions().figures().bytes),
         line("total_system_memory", total),
         line("total_system_memory_human", human(total)),
         line("maxmemory", limit),

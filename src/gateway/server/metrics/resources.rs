@@ -57,7 +57,27 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
     );
     let log = status::log_figures(node);
     write_memory(page, node, shared, status, log.memory_bytes);
+    write_sessions(page, node);
     write_log(page, log);
+}
+
+fn write_sessions(page: &mut Page, node: &Node) {
+    let sessions = node.sessions().figures();
+    page.gauge(
+        "quorate_sessions",
+        "Live sessions in the reply tables of this node's replicas",
+        sessions.live,
+    );
+    page.gauge(
+        "quorate_sessions_bytes",
+        "Memory of clients' live sessions and their recorded replies, a part of that of the keys",
+        sessions.bytes,
+    );
+    page.gauge(
+        "quorate_sessions_limit_bytes",
+        "Memory of sessions beyond which this node refuses new ones",
+        node.sessions().budget(),
+    );
 }
 
 fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus, log: u64) {

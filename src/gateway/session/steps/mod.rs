@@ -12,6 +12,9 @@
 //! - The cut depends only on what the client keeps, so all copies have the same commands, and the recorded replies fit each of them.
 //! - Only the first step of a TCP connection can have earlier copies. It never ends without a record or a logged refusal of its number.
 //! - A step begins when the client has all earlier replies. So what isn't recorded, such as a read, is never repeated after a later write.
+//!
+//! `QUIT` ends the session, so that the cluster drops its replies. It can drop the rest, too, if no copy of a step can arrive any more. The
+//! first step of a session never writes, so a connection that has carried that step has carried all writes.
 
 mod cut;
 mod run;
@@ -33,11 +36,14 @@ use super::requests::Session;
 use super::waiting::Waiter;
 use crate::connections::hang_up::HangUp;
 use quorate_base::{Reply, RequestId};
-use quorate_cluster::{map, status};
+use quorate_cluster::{OpenSession, map, status};
 use quorate_host::Stream;
 
 /// The most that a client sends in one `STEP` or `PART`.
 pub(super) const PIECE_BYTES: usize = 512 << 10;
+
+/// The number of a session's first step.
+const FIRST_NUMBER: u64 = 1;
 
 const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART bytes or STEP bytes";
 
@@ -57,8 +63,14 @@ struct Steps {
     stream: Stream,
     input: Input,
     hang_up: HangUp,
-    /// That of the open or next step.
+    /// That of the open or next step, as the client knows it.
     id: RequestId,
+    /// The same as the cluster records it, once the step is known to need a number.
+    recorded_id: RequestId,
+    /// The session of the last step with a number.
+    session: Option<OpenSession>,
+    /// Whether no other connection has carried a write of the session.
+    has_all_writes: bool,
     /// Whether an earlier connection may have sent this step, too.
     may_be_copy: bool,
     unconsumed: Unconsumed,
@@ -109,6 +121,9 @@ impl Session {
             input,
             hang_up,
             id: RequestId { session: 0, seq: 0 },
+            recorded_id: RequestId { session: 0, seq: 0 },
+            session: None,
+            has_all_writes: false,
             may_be_copy: true,
             unconsumed: Unconsumed::default(),
             state: State::default(),
@@ -134,6 +149,7 @@ impl Session {
                 Err(ending) => (self, ending),
             };
             if !self.end_step(&mut steps, ending) {
+                self.end_session_after_quit(&mut steps);
                 return self.replies.out.end(&mut steps.stream).await;
             }
             self.send_frames(&mut steps.stream).await?;
@@ -194,6 +210,7 @@ impl Session {
             }
         }
         (steps.id, steps.told, steps.state) = (id, state.clone(), state);
+        steps.has_all_writes = id.seq == FIRST_NUMBER;
         self.roll_back(&steps.state);
         Ok(())
     }
@@ -228,6 +245,17 @@ impl Session {
         };
         self.replies.out.prepend(last.as_bytes());
         false
+    }
+
+    /// The client has the replies to all steps before that of its `QUIT`, and sends no later one.
+    fn end_session_after_quit(&self, steps: &mut Steps) {
+        if self.setters.as_ref().is_some_and(|setters| setters.has_quit)
+            && let Some(session) = steps.session.take()
+        {
+            self.node
+                .sessions()
+                .end(session, steps.id.seq, steps.has_all_writes);
+        }
     }
 
     fn frame_replies(&mut self, steps: &mut Steps, answered: usize) {

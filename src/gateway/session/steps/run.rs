@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
-use super::{Ending, Steps, header};
+use super::{Ending, FIRST_NUMBER, Steps, header};
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
 use crate::session::waiting::{Waited, Waiter, Woken};
@@ -62,7 +62,7 @@ impl Steps {
         if !self.may_be_copy {
             return Ok(true);
         }
-        match self.attend(node, node.lookup().status_of(self.id)).await {
+        match self.attend(node, node.lookup().status_of(self.recorded_id)).await {
             Ok(Ok(Known::Aborted)) => Ok(true),
             Ok(Ok(Known::Committed)) => Ok(false),
             Ok(Ok(Known::UnknownYet)) => Err(Ending::Elsewhere(
@@ -92,6 +92,11 @@ impl Session {
         if let Some(first) = requests.front_mut() {
             steps.state.restore_ids(first);
         }
+        if kind != Kind::Repeatable
+            && let Err(ending) = self.number_step(steps).await
+        {
+            return Ok((self, ending));
+        }
         if steps.may_be_copy
             && let Err(ending) = Box::pin(self.check_copy(steps, kind, count)).await
         {
@@ -106,6 +111,31 @@ impl Session {
         self.run_cut(steps, kind, to_queue, requests).await
     }
 
+    /// Finds the number under which the cluster records a step that may write.
+    async fn number_step(&self, steps: &mut Steps) -> Result<(), Ending> {
+        let (sessions, elsewhere) = (self.node.sessions(), |error: Error| {
+            Ending::Elsewhere(error.to_string())
+        });
+        if steps.id.seq == FIRST_NUMBER {
+            let is_released =
+                !sessions.can_end() || sessions.is_inherited(steps.id).await.map_err(elsewhere)?;
+            if !is_released && !mutant::is(Mutant::FirstStepWrites) {
+                // An earlier connection may have left a copy at a node that hangs. It does nothing either, whenever it is read.
+                return Err(Ending::Done(0));
+            }
+            steps.has_all_writes = !is_released;
+        }
+        let admitted = sessions.admit(steps.id, self.state.login.session_owner()).await;
+        steps.recorded_id = admitted.map_err(elsewhere)?;
+        let session = steps.recorded_id.session;
+        if steps.session.as_ref().is_none_or(|open| open.id() != session) {
+            // After a change of the user, the earlier session is left to get idle. If it comes back, its earlier writes are not noted.
+            steps.has_all_writes &= steps.session.take().is_none();
+            steps.session = Some(sessions.open(session));
+        }
+        Ok(())
+    }
+
     /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
     async fn run_cut(
         mut self,
@@ -115,7 +145,7 @@ impl Session {
         requests: Requests,
     ) -> io::Result<(Session, Ending)> {
         let count = requests.len();
-        let (node, number) = (self.node.clone(), (steps.id, steps.id.seq));
+        let (node, number) = (self.node.clone(), (steps.recorded_id, steps.id.seq));
         let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
         self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);

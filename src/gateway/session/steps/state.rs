@@ -101,12 +101,14 @@ pub(crate) struct Setters {
     login: Vec<Bytes>,
     /// Whether one of the gateway's own commands has run since the state was last described.
     may_have_changed: bool,
+    pub(super) has_quit: bool,
 }
 
 impl Setters {
     /// Notes one of the gateway's own commands that has succeeded.
     pub(crate) fn note(&mut self, name: &str, args: &[Bytes]) {
         self.may_have_changed |= matches!(name, "auth" | "hello" | "reset" | "select" | "client");
+        self.has_quit |= name == "quit";
         let login = match name {
             "auth" | "reset" => Some(args),
             "hello" => args

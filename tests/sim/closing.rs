@@ -1,0 +1,161 @@
+//! The scenario in which resumable connections run one script and quit, while copies of their steps are still on their way: in connections
+//! that the clients have given up, and at a home of contended keys that stands still. Reply tables drop a session as soon as they may, so
+//! a session that ends too early lets such a copy run again.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate::base::GroupId;
+use quorate::base::bounds::ENDED_SESSIONS_MAX;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use redis_protocol::resp2::types::BytesFrame;
+use test_support::resumable::{Frame, HELLO, Resumable, pipeline};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+use turmoil::net::TcpStream;
+
+use crate::client::{Client, number};
+use crate::history::Shared;
+use crate::profile::{Profile, Scenario};
+use crate::verify::ask;
+use crate::world::{World, client_address, gateways};
+
+const CLIENTS: u64 = 9;
+const SILENCE: Duration = Duration::from_secs(3);
+/// Longer than a client takes to go on at another node and quit.
+const HELD_UP: Duration = Duration::from_millis(700);
+const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2]))";
+
+struct Link(TcpStream, Vec<u8>);
+
+impl Link {
+    async fn open(rng: &mut SmallRng) -> Option<Link> {
+        let nodes = gateways();
+        let connecting = TcpStream::connect(nodes[rng.random_range(0..nodes.len())]);
+        let mut link = Link(timeout(SILENCE, connecting).await.ok()?.ok()?, Vec::new());
+        link.0.write_all(HELLO).await.ok()?;
+        link.receive().await?;
+        Some(link)
+    }
+
+    async fn receive(&mut self) -> Option<Frame> {
+        loop {
+            if let Some(frame) = Frame::take(&mut self.1) {
+                return Some(frame).filter(|frame| !frame.kind.starts_with('-'));
+            }
+            let read = timeout(SILENCE, self.0.read_buf(&mut self.1)).await;
+            read.ok()?.ok().filter(|&count| count > 0)?;
+        }
+    }
+
+    async fn step(&mut self, message: &[u8]) -> Option<Frame> {
+        self.0.write_all(message).await.ok()?;
+        loop {
+            let frame = self.receive().await?;
+            if frame.ends_step() {
+                return Some(frame);
+            }
+        }
+    }
+
+    /// Lets the network deliver a message long after the client has given this connection up. The node doesn't notice that.
+    fn hold_up(mut self, message: Vec<u8>) {
+        tokio::task::spawn_local(async move {
+            sleep(HELD_UP).await;
+            self.step(&message).await;
+        });
+    }
+}
+
+/// Connects, runs the script and quits. Returns the script's reply.
+async fn visit(session: u64, rng: &mut SmallRng, history: &Shared) -> String {
+    let mut kept = Resumable::new(session);
+    kept.step(&pipeline(&format!("EVAL {SCRIPT} 2 hot visit:{session}")));
+    loop {
+        let Some(mut link) = Link::open(rng).await else {
+            sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        let mut message = kept.resume();
+        loop {
+            if rng.random_bool(0.1) {
+                history.count("steps held up");
+                break link.hold_up(message);
+            }
+            let Some(frame) = link.step(&message).await else {
+                break;
+            };
+            assert!(
+                frame.is_done(),
+                "a connection ends: {}",
+                frame.data.escape_ascii()
+            );
+            kept.accept(&frame);
+            if !frame.more {
+                link.step(&kept.step(&pipeline("QUIT"))).await;
+                return kept.replies();
+            }
+            message = kept.step(b"");
+        }
+    }
+}
+
+impl Profile {
+    pub fn draw_closing(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            shards: 1,
+            latency_ms: 2,
+            scenario: Scenario::Closing,
+            ..Profile::draw_resuming(seed, rng)
+        }
+    }
+}
+
+impl World<'_> {
+    pub fn have_clients_quit(&mut self) {
+        ENDED_SESSIONS_MAX.set(1);
+        let visits: Rc<RefCell<Vec<String>>> = Rc::default();
+        for id in 0..CLIENTS {
+            let (stop, history, visits) = (
+                Rc::clone(&self.stop),
+                Rc::clone(&self.history),
+                Rc::clone(&visits),
+            );
+            let mut rng = SmallRng::seed_from_u64(self.rng.random());
+            self.sim.client(format!("quitting-{id}"), async move {
+                while !stop.get() {
+                    let session = rng.random();
+                    let reply = visit(session, &mut rng, &history).await;
+                    assert!(reply == "1", "not exactly once: a visit gets {reply}");
+                    history.count("sessions ended");
+                    visits.borrow_mut().push(format!("visit:{session}"));
+                }
+                Ok(())
+            });
+        }
+        // The leader of the hot key's shard is its home.
+        let first_home = self.preferred(GroupId::Shard(0));
+        let pause = std::env::var("PAUSE").map_or(2800, |ms| ms.parse().unwrap());
+        self.run_for(Duration::from_millis(1000));
+        self.with_paused(first_home, |world| world.run_for(Duration::from_millis(pause)));
+        self.run_for(Duration::from_millis(1500));
+        self.sim.client("counting", async move {
+            let keys = visits.borrow().clone();
+            let words: Vec<&str> = std::iter::once("MGET")
+                .chain(keys.iter().map(String::as_str))
+                .collect();
+            let BytesFrame::Array(counts) = ask(&mut Client::new(client_address(0)), &words).await else {
+                panic!("MGET answers an array");
+            };
+            for (key, count) in keys.iter().zip(counts.iter().map(number)) {
+                assert!(
+                    count == Some(1),
+                    "not exactly once: a late copy has left {key} at {count:?}"
+                );
+            }
+            Ok(())
+        });
+    }
+}
