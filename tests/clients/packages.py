@@ -342,6 +342,16 @@ def a_fail_frame_ends_the_attempts(app):
     equal(app.driver.call("INCR", key), 2)
 
 
+def closing_says_quit(app):
+    """Otherwise the cluster keeps the connection's last reply for ten minutes."""
+    app.connect()
+    key = new_key()
+    equal(app.driver.call("INCR", key), 1)
+    with app.net.cutting(Place.AFTER_REQUEST, word="QUIT", times=1) as cuts:
+        app.open(app.net)
+        wait_until("the proxy sees QUIT", lambda: cuts.ids)
+
+
 def all_survive_a_killed_node(apps):
     """Without proxies. It comes last, since the node stays dead."""
     cluster, keys = apps[0].cluster, {app: new_key() for app in apps}
@@ -371,6 +381,7 @@ OTHERS = [
     subscribers_subscribe_again,
     idle_subscribers_leave_a_silent_node,
     a_fail_frame_ends_the_attempts,
+    closing_says_quit,
 ]
 CASES = {
     **{f"cut_{kind.__name__}": partial(at_places, kind, EVERYWHERE, False) for kind in KINDS},

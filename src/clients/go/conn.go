@@ -148,6 +148,10 @@ func (c *conn) wait(ctx context.Context, deadline time.Time) error {
 func (c *conn) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.err == nil && !c.open && len(c.pending) == 0 {
+		// Otherwise the cluster keeps the last replies for a retry.
+		c.openStep(nil, []byte("*1\r\n$4\r\nQUIT\r\n"))
+	}
 	c.giveUp(net.ErrClosed)
 	return nil
 }

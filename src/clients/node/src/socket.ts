@@ -7,6 +7,7 @@ import { Bytes, type Frame, Frames, message } from "./frames";
 const SILENCE_MS = 3000;
 const PAUSE_MS = 100;
 const PIECE_BYTES = 512 << 10;
+const QUIT: Buffer = Buffer.from("*1\r\n$4\r\nQUIT\r\n");
 const EMPTY: Buffer = Buffer.alloc(0);
 
 export interface Owner {
@@ -32,7 +33,7 @@ export class ResumableSocket extends Duplex {
   #state = EMPTY;
   #address: string;
   #tcp?: Socket;
-  #phase: "greeting" | "resuming" | "stepping" | "gathering" | "idle" | "ended" = "greeting";
+  #phase: "greeting" | "resuming" | "stepping" | "gathering" | "idle" | "quitting" | "ended" = "greeting";
   /** Since the last DONE. */
   #failures = 0;
   #failedAt = 0;
@@ -86,6 +87,7 @@ export class ResumableSocket extends Duplex {
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     clearTimeout(this.#pause);
+    this.#sayQuit();
     this.#drop();
     if (this.#phase !== "ended") this.#owner.onGiveUp(this.#sent.length > 0 ? `${this.#session}-${this.#number}` : undefined, this.#reason);
     done(error);
@@ -99,11 +101,20 @@ export class ResumableSocket extends Duplex {
   /** A step waits for the end of this turn of the event loop, so that it also gets the commands of those who have just got replies. */
   #proceed(): void {
     if (!this.#text && this.#queued.length === 0) {
-      if (this.writableEnded) this.#tcp?.end();
+      if (!this.writableEnded) return;
+      this.#sayQuit();
+      this.#tcp?.end();
     } else if (this.#phase === "idle") {
       this.#phase = "gathering";
       setImmediate(() => this.#openStep());
     }
+  }
+
+  /** Otherwise the cluster keeps the last replies for a retry. The library has not sent this, and must not get its reply. */
+  #sayQuit(): void {
+    if (this.#phase !== "idle" || this.#sent.length > 0 || !this.#tcp?.writable) return;
+    this.#phase = "quitting";
+    this.#tcp.write(message(["STEP"], QUIT));
   }
 
   #openStep(): void {
@@ -177,6 +188,7 @@ export class ResumableSocket extends Duplex {
 
   #take(tcp: Socket, frame: Frame): void {
     const { kind, data } = frame;
+    if (this.#phase === "quitting") return;
     if (kind === "DONE") this.#endStep(tcp, frame);
     // `push` might buffer the data, but the owner must know at any time which commands have their replies.
     if (data.length > 0 && (kind === "DONE" || kind === "PUSH" || kind === "END")) this.emit("data", data);

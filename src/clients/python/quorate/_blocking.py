@@ -78,6 +78,12 @@ class Socket:
         return True
 
     def shutdown(self, how: int) -> None:
+        # A forked child shares the connection with its parent. The garbage collector may get here while this thread holds the lock.
+        if self._pid == os.getpid() and self._writing.acquire(blocking=False):
+            try:
+                self._send(self.session.farewell())
+            finally:
+                self._writing.release()
         self.session.give_up("the client was closed")
         if tcp := self._tcp:
             tcp.shutdown(how)

@@ -13,6 +13,7 @@ PAUSE_SECONDS = 0.1
 PIECE_BYTES = 512 << 10
 LINE_BYTES = 64 << 10
 HELLO = b"*2\r\n$5\r\nHELLO\r\n$9\r\nRESUMABLE\r\n"
+QUIT = b"*1\r\n$4\r\nQUIT\r\n"
 RESUME = b"*4\r\n$6\r\nRESUME\r\n$32\r\n%b\r\n$%d\r\n%d\r\n$%d\r\n%b\r\n"
 PIECE = b"*2\r\n$4\r\n%b\r\n$%d\r\n%b\r\n"
 HEADER = re.compile(rb"\+(\S+) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20})\r\n")
@@ -129,6 +130,13 @@ class Session:
         self.address = cluster.after(self.address)
         self.is_open, self.is_resuming, self._is_greeted = True, True, False
         self._input.clear()
+
+    def farewell(self) -> bytes:
+        """What to send before the client closes the connection, so that the cluster needn't keep its last replies for a retry."""
+        if self.error or self.is_open or self._sent or self.queued:
+            return b""
+        self.is_open = True
+        return PIECE % (b"STEP", len(QUIT), QUIT)
 
     def give_up(self, reason: str) -> None:
         if not self.error:

@@ -1,6 +1,7 @@
 """The client for asyncio."""
 
 import asyncio
+import os
 import socket
 from collections.abc import Iterable, Mapping
 from typing import Any, cast
@@ -46,6 +47,7 @@ class _Stream(asyncio.ReadTransport):
         self.settled = asyncio.Event()  # it has connected, or given up
         self.tcp: asyncio.Transport | None = None
         self._tls, self._keepalive = tls, keepalive
+        self._pid = os.getpid()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._moved_at = 0.0
@@ -64,6 +66,8 @@ class _Stream(asyncio.ReadTransport):
         return False  # so that `writelines` raises the error that may be retried
 
     def close(self) -> None:
+        if self._pid == os.getpid() and self.tcp and not self.tcp.is_closing():  # a forked child shares the connection with its parent
+            self.tcp.write(self.session.farewell())
         self.session.give_up("the client was closed")
         self._dialling.cancel()
         self._drop()

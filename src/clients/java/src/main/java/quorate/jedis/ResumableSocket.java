@@ -97,6 +97,6 @@ final class ResumableSocket extends Socket {
     @Override
     public void close() {
         closed = true;
-        session.end("the connection was closed");
+        session.close();
     }
 }

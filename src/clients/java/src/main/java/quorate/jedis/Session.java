@@ -215,6 +215,16 @@ final class Session {
         address = cluster.after(address);
     }
 
+    /** Says QUIT if nothing is under way. Otherwise the cluster keeps the last replies for a retry. */
+    synchronized void close() {
+        if (ended == null && !open && pending.size() == 0 && link != null) {
+            open = true;
+            link.add("STEP", Link.bytes("*1\r\n$4\r\nQUIT\r\n"));
+            link.send();
+        }
+        end("the connection was closed");
+    }
+
     synchronized void end(String reason) {
         if (ended == null) {
             ended = reason;
