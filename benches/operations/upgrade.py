@@ -3,10 +3,12 @@
     python3 -m benches.operations.upgrade /path/to/old/quorate /path/to/new/quorate
 
 A client at each node counts up in eight keys, in turn by a transaction, a script and a pipeline. Exits with 1 if a counter is not between
-what was acknowledged and what was sent, or if a client gets nothing done between two restarts.
+what was acknowledged and what was sent, or if a client gets nothing done between two restarts. A further client logs in as a user of its
+own, and sends each numbered increment to two nodes: both must give the same reply, also while the upgrade is made final.
 """
 
 import argparse
+import itertools
 import signal
 import socket
 import subprocess
@@ -67,6 +69,34 @@ class Counter(threading.Thread):
             return [int(read(replies)) for _ in self.keys]
 
 
+class Repeater(Counter):
+    """Increments one key, and sends each numbered request again through the next node."""
+
+    def __init__(self, ports: list[int]) -> None:
+        super().__init__(ports[0])
+        self.ports, self.keys = itertools.cycle(ports), ["repeated"]
+
+    def run(self) -> None:
+        while not self.stops:
+            self.sent += 1
+            replies = {self.reply_to(f"QUORATE CALL 7f3a {self.sent} {self.sent} INCR repeated") for _ in range(2)}
+            if replies != {b":%d\r\n" % self.sent}:
+                self.errors, self.error = self.errors + 1, f"increment {self.sent} got {replies}".encode()
+                return
+            self.acknowledged += 1
+
+    def reply_to(self, line: str) -> bytes:
+        while True:
+            try:
+                with socket.create_connection(("127.0.0.1", next(self.ports)), WAIT_SECONDS) as s, s.makefile("rb") as replies:
+                    s.sendall(f"AUTH shop shop\r\n{line}\r\n".encode())
+                    if read(replies) == b"+OK\r\n" and not (reply := read(replies)).startswith(b"-"):
+                        return reply
+            except OSError:
+                pass
+            time.sleep(0.05)
+
+
 def progress(counters: list[Counter]) -> None:
     """Wait until each client has got more done."""
     goals = [counter.acknowledged + ROUNDS_BETWEEN for counter in counters]
@@ -84,8 +114,11 @@ def main() -> None:
     add_reads_option(parser)
     args = parser.parse_args()
     cluster = Cluster(args.old, SHARDS, reads=args.reads)
-    counters = [Counter(port) for port in cluster.ports[::3]]
+    counters = [Counter(port) for port in cluster.ports[::3]] + [Repeater(cluster.ports[::3])]
     try:
+        with socket.create_connection(("127.0.0.1", cluster.port), WAIT_SECONDS) as s, s.makefile("rb") as replies:
+            s.sendall(b"ACL SETUSER shop on >shop ~* +@all\r\n")
+            read(replies)
         for counter in counters:
             counter.start()
         for node, binary in [(1, args.new), (2, args.new), (1, args.old), (3, args.new), (1, args.new)]:
