@@ -5,6 +5,7 @@
 mod collections;
 mod recording;
 pub(crate) mod room;
+mod savepoint;
 mod strings;
 
 use std::cell::{Cell, OnceCell};
@@ -13,6 +14,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use self::room::{Claims, Room};
+pub use self::savepoint::Savepoint;
 use super::Command;
 use super::arrangement::Arrangement;
 use super::browsing::{Placed, placed};
@@ -86,6 +88,8 @@ pub struct Overlay<'a> {
     pub grants: Grants,
     /// Whether a script has called the current command.
     pub in_script: bool,
+    /// Whether [`Overlay::savepoint`] may copy the buffer.
+    pub keeps_savepoints: bool,
     /// The memory that commands may claim.
     pub room: Room,
     claims: Claims,
@@ -138,6 +142,7 @@ impl<'a> Overlay<'a> {
             database: 0,
             grants,
             in_script: false,
+            keeps_savepoints: false,
             room: Room::UNLIMITED,
             claims: Claims::default(),
         }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use mlua::MultiValue;
 
 use super::convert::arguments;
+use super::rollback::{Rollback, is_refusal};
 use super::{Left, Ran, RunContext};
 use quorate_base::limits::TXN_BYTES_MAX;
 use quorate_base::{ErrorKind, Reply};
@@ -52,6 +53,7 @@ pub(crate) struct Calls<'a, 'b> {
     guard: Option<Guard>,
     auditor: Option<Auditor>,
     copies: Copies,
+    rollback: Rollback,
 }
 
 impl<'a, 'b> Calls<'a, 'b> {
@@ -73,6 +75,7 @@ impl<'a, 'b> Calls<'a, 'b> {
             ));
         }
         Ok(Calls {
+            rollback: Rollback::new(view, around),
             view,
             around,
             read_only,
@@ -105,6 +108,9 @@ impl<'a, 'b> Calls<'a, 'b> {
                 if had_written && reply.is_over_limit() {
                     self.undo("a script has used a key or a value that is too large");
                 }
+                if is_refusal(&reply) {
+                    self.rollback.note(&reply);
+                }
                 reply
             }
             None => Reply::err("ERR Lua redis lib command arguments must be strings or integers"),
@@ -128,8 +134,11 @@ impl<'a, 'b> Calls<'a, 'b> {
             return self.own(request);
         };
         let result = self.run_data(spec, request, args);
+        let (Ok(reply) | Err(reply)) = &result;
+        if spec.is_only_in_quorate() || self.no_database || self.view.rules() < spec.since {
+            self.rollback.note(reply);
+        }
         if spec.is_audited() {
-            let (Ok(reply) | Err(reply)) = &result;
             self.audit(request, reply);
         }
         result
@@ -248,6 +257,15 @@ impl<'a, 'b> Calls<'a, 'b> {
     pub(crate) fn undo(&mut self, limit: &'static str) {
         if self.written > 0 && self.left.is_none() {
             self.leave(Left::Limit(limit));
+        }
+    }
+
+    /// The result of a run that has come to this reply.
+    pub(crate) fn end(self, reply: Reply) -> Ran {
+        match self.left {
+            Some(left) => Ran::Left(left),
+            None if self.written == 0 => Ran::Replied(reply),
+            None => self.rollback.end(reply, self.view, self.around),
         }
     }
 

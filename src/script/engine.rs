@@ -417,7 +417,7 @@ impl Engine {
             return Ran::Left(left);
         }
         let raised = match result {
-            Ok(Ok(reply)) => return Ran::Replied(reply),
+            Ok(Ok(reply)) => return calls.end(reply),
             Ok(Err(raised)) => raised,
             Err(error) => text_of(&error),
         };
@@ -425,7 +425,6 @@ impl Engine {
             calls.undo("a script has needed more memory than it may have");
         }
         let line = self.line.get().or(place.only_line.then_some(1));
-        let failed = Ran::Replied(failure(&raised, place, line));
-        calls.left.map_or(failed, Ran::Left)
+        calls.end(failure(&raised, place, line))
     }
 }

@@ -20,6 +20,7 @@ mod pack;
 mod patch_tests;
 mod patterns;
 mod random;
+mod rollback;
 mod shebang;
 mod stopping;
 mod structs;
@@ -150,6 +151,9 @@ pub enum Left {
     Limit(&'static str),
     /// Its results don't fit into [`RunContext::room`]. Has [`Overlay::deferred`].
     Memory(Option<u64>),
+    /// Its writes have to be dropped, but not those that were in the buffer before it. That takes a run with
+    /// [`Overlay::keeps_savepoints`].
+    NeedsSavepoint,
 }
 
 /// Runs a script or a function on `view`, which has the values of all [`RunContext::known`] keys and takes the writes.

@@ -7,6 +7,7 @@ mod joined;
 mod json;
 mod messages;
 mod order;
+mod refused_scripts;
 mod refused_state;
 mod scripts;
 mod time;

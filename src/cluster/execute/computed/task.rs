@@ -71,7 +71,21 @@ impl TaskRun<'_> {
     }
 
     /// Runs consecutive transactions on one buffer: the first, and further ones until [`TaskRun::last_start`].
+    ///
+    /// A savepoint before each script would copy the buffer, and is hardly ever needed. So only a second run has them.
     fn run_buffered(&mut self, transactions: &[Transaction]) -> Done {
+        let ended = self.ended;
+        match self.run_once(transactions, false) {
+            Done::Left(Left::NeedsSavepoint) => {
+                self.ended = ended;
+                self.around.effects.take();
+                self.run_once(transactions, true)
+            }
+            done => done,
+        }
+    }
+
+    fn run_once(&mut self, transactions: &[Transaction], keeps_savepoints: bool) -> Done {
         let (task, first, last_start) = (self.task, &transactions[0], self.last_start);
         let (is_strict, seed) = (
             first.is_strict,
@@ -85,6 +99,7 @@ impl TaskRun<'_> {
             .flat_map(|one| &task.commands[one.commands.clone()]);
         let (around, mut left, mut next) = (self.around, None, first.commands.start);
         let execute = |command: &Command, view: &mut Overlay<'_>| {
+            view.keeps_savepoints = keeps_savepoints;
             let ran = match command {
                 Command::Eval(eval) => quorate_script::run(eval, view, around),
                 command => quorate_script::run_command(command, view, around),

@@ -342,7 +342,7 @@ impl Outside for Values {
     fn ask_server(&self, request: Vec<Bytes>) -> Reply {
         match self.around.server_commands.get() {
             Some(answer) if self.may_wait() => self.runtime.block_on(answer(request)),
-            _ => Reply::err("ERR this node can't answer a script's questions about the server yet"),
+            _ => Reply::err("TRYAGAIN this node can't answer a script's questions about the server yet"),
         }
     }
 }

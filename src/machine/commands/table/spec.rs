@@ -256,6 +256,12 @@ impl Spec {
         }
     }
 
+    /// Whether neither Redis nor Valkey has the command.
+    #[must_use]
+    pub fn is_only_in_quorate(&self) -> bool {
+        self.version.starts_with("quorate-")
+    }
+
     /// Whether the command is a condition of its whole transaction.
     #[must_use]
     pub fn is_check(&self) -> bool {
