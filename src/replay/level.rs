@@ -16,6 +16,8 @@ struct Known {
     committed: BTreeSet<AttemptId>,
     /// When attempts were committed lately, by group.
     commits: BTreeMap<GroupId, BTreeMap<AttemptId, Millis>>,
+    /// The deadlines of committed attempts, as far as they are known.
+    deadlines: BTreeMap<AttemptId, Millis>,
     /// The participants of attempts that a coordinator has staged or decided.
     participants: BTreeMap<AttemptId, Vec<GroupId>>,
     /// The participants of attempts that are committed once all have prepared.
@@ -32,23 +34,24 @@ impl Known {
         for (group, line) in lines {
             let commits = known.commits.entry(*group).or_default();
             for (at, event) in line.events() {
-                match event {
-                    Event::Committed(attempt) => {
-                        known.committed.insert(attempt);
-                        commits.insert(attempt, at);
-                    }
-                    Event::Decided(attempt, participants) => {
-                        known.committed.insert(attempt);
-                        commits.insert(attempt, at);
+                let (attempt, deadline) = match event {
+                    Event::Committed(attempt, deadline) => (attempt, deadline),
+                    Event::Decided(attempt, deadline, participants) => {
                         known.participants.insert(attempt, participants);
+                        (attempt, deadline)
                     }
                     Event::Staged(staged) => {
                         known
                             .participants
                             .insert(staged.attempt, staged.participants.clone());
                         known.staged.insert(staged.attempt, staged.participants);
+                        continue;
                     }
-                }
+                };
+                known.committed.insert(attempt);
+                commits.insert(attempt, at);
+                let earliest = known.deadlines.entry(attempt).or_insert(deadline);
+                *earliest = deadline.min(*earliest);
             }
             if let (GroupId::Shard(number), Some(shard)) = (group, line.machine.as_shard()) {
                 known.adopted.insert(*number, shard.slots().adopted);
@@ -108,6 +111,12 @@ impl Known {
             let Some(line) = lines.get(*group) else {
                 return true;
             };
+            // A shard refuses prepares after their deadline, so any part that it has in the commit is in the entries that it has applied. It
+            // may have forgotten that by now: another group can log the commit much later, after an outage or a jump of the clocks.
+            let deadline = self.deadlines.get(attempt);
+            if deadline.is_some_and(|deadline| line.machine.time() > *deadline) {
+                return false;
+            }
             // If the shard has gone on for longer, or if it was replayed only from a later state on, it has had its part, and may have
             // forgotten it.
             let may_lack = line.is_at_end()
@@ -141,7 +150,8 @@ fn ends_early(group: GroupId, lines: &BTreeMap<GroupId, Line>) -> String {
     };
     let at = date::text(line.reach());
     format!(
-        "the archives of {group} end at {at}, in the middle of a transaction or a move of slots: choose that time, or an earlier one"
+        "the archives of {group} end at {at}, in the middle of a transaction or a move of slots: choose that time or an earlier one, by \
+         as much as the nodes' clocks differed"
     )
 }
 

@@ -11,9 +11,10 @@ use crate::machine::{Batch, Body, Decision, Machine, Origin, Request, Response, 
 /// What has happened to an attempt.
 #[derive(Debug, Clone)]
 pub(super) enum Event {
-    Committed(AttemptId),
-    /// A coordinator has recorded its commit, with these participants.
-    Decided(AttemptId, Vec<GroupId>),
+    /// A shard has committed it. Has its deadline, or `Millis::MAX` if that isn't known any more.
+    Committed(AttemptId, Millis),
+    /// A coordinator has recorded its commit, with this deadline and these participants.
+    Decided(AttemptId, Millis, Vec<GroupId>),
     Staged(Staged),
 }
 
@@ -22,13 +23,14 @@ impl Event {
         let Decision::Commit {
             attempt,
             participants,
-            ..
+            deadline,
         } = decision
         else {
             return None;
         };
         Some(Event::Decided(
             *attempt,
+            *deadline,
             participants.iter().map(|(group, _)| *group).collect(),
         ))
     }
@@ -137,7 +139,7 @@ impl Line {
         let Some(batch) = batch else { return Ok(()) };
         batch.check_rules()?;
         let commits = batch.requests.iter().filter_map(|request| match &request.body {
-            Body::Finish(finish) if finish.commit => Some(Event::Committed(finish.attempt)),
+            Body::Finish(finish) if finish.commit => Some(Event::Committed(finish.attempt, finish.deadline)),
             _ => None,
         });
         let mut events: Vec<Event> = commits.collect();
@@ -168,7 +170,11 @@ impl Line {
     pub(crate) fn events(&self) -> Vec<(Millis, Event)> {
         let mut events: Vec<Event> = Vec::new();
         if let Some(shard) = self.machine.as_shard() {
-            events.extend(shard.kept().map(|(attempt, _)| Event::Committed(attempt)));
+            events.extend(
+                shard
+                    .kept()
+                    .map(|(attempt, _)| Event::Committed(attempt, Millis::MAX)),
+            );
         }
         if let Some(coordinator) = self.machine.as_coordinator() {
             let ahead = self.ahead.iter().flatten().flat_map(|batch| &batch.requests);

@@ -39,6 +39,9 @@ const SKEW_MS: Millis = 2 * CLOCK_OFF_MS.unsigned_abs();
 /// Without a moment, the archives of a group may end so much earlier than those of others: nodes that fail at once don't write their last
 /// second, and clocks differ.
 const UNEVEN_MS: Millis = CLOCK_OFF_MS.unsigned_abs();
+/// Without a moment, how far a replay goes back from the last one that all groups reach, until no transaction is cut in two. Each step
+/// takes another replay, and the last one exceeds [`SKEW_MS`].
+const STEPS_BACK_MS: [Millis; 7] = [0, 20, 80, 320, 1280, 5120, SKEW_MS + 1];
 /// The group that has the cluster map, the users and the settings.
 const HOME: GroupId = GroupId::Coordinator(0);
 
@@ -71,6 +74,27 @@ impl Replay {
             until,
             lines: BTreeMap::new(),
         }
+    }
+
+    /// Restores all that the archives have, or, if they end in the middle of a transaction, a moment shortly before their ends. `replay`
+    /// takes in the archives for a moment.
+    ///
+    /// # Errors
+    /// `replay` fails, or entries are missing.
+    pub fn latest(mut replay: impl FnMut(Millis) -> Result<Replay, String>) -> Result<Past, String> {
+        let all = replay(Millis::MAX)?;
+        let whole = all.lacking().is_empty().then(|| all.whole_moment());
+        let why = match all.finish() {
+            Ok(past) => return Ok(past),
+            Err(why) => why,
+        };
+        // By the clock of a leader that is behind, a commit may come before that moment, and its lost prepare on another shard after it.
+        for moment in STEPS_BACK_MS.iter().filter_map(|back| whole?.checked_sub(*back)) {
+            if let Ok(past) = replay(moment)?.finish() {
+                return Ok(past);
+            }
+        }
+        Err(format!("{why}. --partial takes what there is"))
     }
 
     /// Whether a state of this time can be the begin. What other groups depend on must come after it.

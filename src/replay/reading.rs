@@ -108,7 +108,7 @@ struct Folder {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Goal {
     Moment(Millis),
-    /// All that the archives have. If they end in the middle of a transaction, the last moment that all groups reach.
+    /// All that the archives have. See [`Replay::latest`].
     Latest,
     /// All that they have, whatever they lack.
     Partial,
@@ -119,19 +119,11 @@ pub enum Goal {
 /// # Errors
 /// Files can't be read, or something is missing.
 pub fn from_archives(folders: &[PathBuf], goal: Goal, told: &dyn Fn(u64)) -> Result<Past, String> {
-    if let Goal::Moment(until) = goal {
-        return replay(folders, until, told)?.finish();
+    match goal {
+        Goal::Moment(until) => replay(folders, until, told)?.finish(),
+        Goal::Latest => Replay::latest(|until| replay(folders, until, told)),
+        Goal::Partial => replay(folders, Millis::MAX, told)?.finish_partly(),
     }
-    let all = replay(folders, Millis::MAX, told)?;
-    if goal == Goal::Partial {
-        return all.finish_partly();
-    }
-    let whole = all.lacking().is_empty().then(|| all.whole_moment());
-    let past = match (all.finish(), whole) {
-        (Err(_), Some(whole)) => replay(folders, whole, told)?.finish(),
-        (past, _) => past,
-    };
-    past.map_err(|why| format!("{why}. --partial takes what there is"))
 }
 
 fn replay(folders: &[PathBuf], until: Millis, told: &dyn Fn(u64)) -> Result<Replay, String> {

@@ -8,8 +8,8 @@ use quorate::base::slot::slot_of;
 use quorate::base::{GroupId, Millis, codec};
 use quorate::machine::rdb::load;
 use quorate::machine::{
-    Arrival, Body, Decision, Machine, Request, Response, Rules, SlotSet, SlotStep, SlotsCopy, Stage, Staged,
-    Vote,
+    Arrival, Body, Decision, Finish, Machine, Prepare, Request, Response, Rules, SlotSet, SlotStep,
+    SlotsCopy, Stage, Staged, Vote,
 };
 use quorate::replay::{Past, Replay};
 
@@ -84,6 +84,10 @@ impl World {
             replay.take(*group, *index, payload)?;
         }
         Ok(replay)
+    }
+
+    fn latest(&self) -> Result<Past, String> {
+        Replay::latest(|until| self.replay(until))
     }
 
     fn past(&self, until: Millis) -> Result<Past, String> {
@@ -344,6 +348,74 @@ fn logs_that_end_at_different_entries_never_give_half_a_transaction() {
         }
     }
     assert!(restored > 0);
+}
+
+/// One shard is down when a transaction commits, or its clock jumps just then. The other one has forgotten its part by the time that the
+/// first logs the commit.
+#[test]
+fn a_commit_that_is_logged_long_after_its_other_parts_is_whole() {
+    let mut world = World::new(CLOCKS[0]);
+    let (this, deadline) = (attempt(1, 1), BEGIN + 5000);
+    let commit = || {
+        Request::anonymous(Body::Finish(Finish {
+            attempt: this,
+            commit: true,
+            deadline,
+        }))
+    };
+    for (number, text) in [(0, "SET a 1"), (1, "SET b 1")] {
+        let prepare = Prepare {
+            deadline,
+            ..prepare(this, text)
+        };
+        world.ask(shard(number), first_phase(prepare));
+    }
+    world.ask(shard(0), commit());
+    world.ask(shard(0), Request::anonymous(Body::Forget(vec![this])));
+    world.now += 60_000;
+    world.ask(shard(1), commit());
+    world.now += 100;
+    world.ask(shard(0), run("SET last 1"));
+    world.now += 100;
+    world.end();
+    for past in [world.latest(), world.past(world.now - 1)] {
+        let shards = found(&past.expect("no log lacks anything"));
+        assert_eq!([&shards[0]["a"], &shards[1]["b"], &shards[0]["last"]], ["1"; 3]);
+    }
+}
+
+/// The clock of the shard that lacks its part is ahead, so even the moment at which its log ends has the commit on the other shard.
+#[test]
+fn the_latest_moment_is_before_a_transaction_that_is_cut_in_two() {
+    for ahead in [0, 12, 900, 9000] {
+        let mut world = World::new([0, 0, ahead, 0]);
+        world.now += 30_000;
+        world.ask(shard(0), run("SET early 1"));
+        world.now += 30_000;
+        world.end();
+        let (this, archived) = (attempt(1, 1), world.groups[&shard(1)].0.index);
+        for (group, request) in [
+            (shard(0), first_phase(prepare(this, "SET a 1"))),
+            (shard(1), first_phase(prepare(this, "SET b 1"))),
+            (shard(0), finish(this, true)),
+        ] {
+            world.now += 1;
+            world.ask(group, request);
+        }
+        let committed = world.now;
+        world.now += ahead + 10;
+        world.end();
+        world
+            .log
+            .retain(|(group, index, _)| *group != shard(1) || *index <= archived);
+        let past = world.latest().expect("an earlier moment is whole");
+        let keys: Vec<String> = found(&past).into_iter().flat_map(BTreeMap::into_keys).collect();
+        assert_eq!(keys, ["early"], "{ahead}");
+        assert!(
+            past.time < committed && past.time + 3 * ahead + 20 >= committed,
+            "{ahead}"
+        );
+    }
 }
 
 #[test]
