@@ -135,6 +135,8 @@ impl Rules {
     /// Reply tables drop no live session, sessions end and have owners, and they keep their age when they move (`sessions/`). Of the same
     /// release as [`Rules::RELEASE_0_4`].
     pub const LASTING_SESSIONS: Rules = Rules::RELEASE_0_4;
+    /// Feeds compare only the ends of a large list whose middle hasn't changed. Of the same release as [`Rules::RELEASE_0_4`].
+    pub(crate) const LIST_ENDS_COMPARED: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

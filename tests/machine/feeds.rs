@@ -4,6 +4,7 @@
 
 mod cluster;
 mod examples;
+mod lists;
 mod random;
 mod replicas;
 mod sizes;

@@ -1,13 +1,15 @@
 //! Changes of lists: pops and pushes at the left end, edits in the middle, and pops and pushes at the right end, in that order.
 //!
 //! Large lists are first compared by the numbers of their elements, which pushes, pops and `LSET` preserve. Otherwise a few alignments
-//! are tried and the one with the shortest commands wins. That takes O(n).
+//! are tried and the one with the shortest commands wins. `LREM` and `LINSERT` renumber only the elements towards the nearer end, so
+//! usually just the two ends have to be aligned, which costs by the distance of the edits from them. Aligning whole lists takes O(n).
 
 use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::{Output, State, shared, text};
+use crate::Rules;
 use crate::values::list::{self, End};
 use crate::values::{Item, ValueRef};
 
@@ -21,6 +23,10 @@ const WINDOW: usize = 16;
 const RUNS: [usize; 2] = [1, 8];
 /// The most occurrences of one list's first element that are tried as the start in the other.
 const STARTS_MAX: usize = 4;
+/// How many unchanged elements are aligned together with an end of a list.
+const MARGIN: usize = RUNS[1];
+/// If aligning only the ends would pop and push more bytes than this again, the whole lists are aligned.
+const RESENT_BYTES_MAX: usize = 16 << 10;
 
 /// Elements are given by their indexes in the new list, except for the removed one.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +47,25 @@ enum Edit {
     },
 }
 
+impl Edit {
+    /// The same edit in lists that have so many more elements at their left ends.
+    fn behind(self, old_start: usize, new_start: usize) -> Edit {
+        match self {
+            Edit::Set(new) => Edit::Set(new_start + new),
+            Edit::InsertAfter(new) => Edit::InsertAfter(new_start + new),
+            Edit::InsertBefore { new, pivot } => Edit::InsertBefore {
+                new: new_start + new,
+                pivot: old_start + pivot,
+            },
+            Edit::Remove { old, count, at } => Edit::Remove {
+                old: old_start + old,
+                count,
+                at: new_start + at,
+            },
+        }
+    }
+}
+
 /// The edits turn the range `old` of the old list into the range `new` of the new one. Everything else is popped and pushed.
 #[derive(Debug, Default)]
 struct Plan {
@@ -50,12 +75,61 @@ struct Plan {
 }
 
 pub(super) fn change(before: ValueRef<'_>, after: ValueRef<'_>, out: &mut Output<'_>) {
-    let plan = by_numbers(before, after).unwrap_or_else(|| {
-        let [old, new] = [before, after].map(|list| list::iter(list, End::Left).collect::<Vec<_>>());
-        let [old, new] = [&old, &new].map(|list| list.iter().map(|item| &**item).collect::<Vec<_>>());
-        Lists { old: &old, new: &new }.cheapest()
-    });
+    let plan = by_numbers(before, after)
+        .or_else(|| (out.rules >= Rules::LIST_ENDS_COMPARED).then(|| by_ends(before, after))?)
+        .unwrap_or_else(|| aligned((before, 0..before.len()), (after, 0..after.len()), None).0);
     plan.emit(before, after, out);
+}
+
+/// The cheapest plan for these ranges of two lists, in indexes of the ranges, and the bytes that it may pop only to push them again. `only`
+/// is as in [`Lists`].
+fn aligned(
+    before: (ValueRef<'_>, Range<usize>),
+    after: (ValueRef<'_>, Range<usize>),
+    only: Option<End>,
+) -> (Plan, usize) {
+    let [old, new] = [list::range(before.0, before.1), list::range(after.0, after.1)];
+    let [old, new] = [&old, &new].map(|list| list.iter().map(|item| &**item).collect::<Vec<_>>());
+    let plan = Lists {
+        old: &old,
+        new: &new,
+        only,
+    }
+    .cheapest();
+    let outside = |list: &[&[u8]], kept: &Range<usize>| {
+        let items = list[..kept.start].iter().chain(&list[kept.end..]);
+        items.map(|item| item.len() + 8).sum::<usize>()
+    };
+    let resent = outside(&old, &plan.old).min(outside(&new, &plan.new));
+    (plan, resent)
+}
+
+/// The plan for large lists that have most of their elements in common, consecutively and under the same numbers.
+fn by_ends(before: ValueRef<'_>, after: ValueRef<'_>) -> Option<Plan> {
+    let overlap = list::overlap(before, after, after.len() / 2)?;
+    let starts = std::iter::once(0).chain(overlap.unequal.iter().map(|offset| offset + 1));
+    let ends = overlap.unequal.iter().copied().chain([overlap.len]);
+    let (start, end) = starts.zip(ends).max_by_key(|(start, end)| end - start)?;
+    if end - start < (after.len() / 2).max(2 * MARGIN) {
+        return None;
+    }
+    let (head, head_resent) = aligned(
+        (before, 0..overlap.before + start + MARGIN),
+        (after, 0..overlap.after + start + MARGIN),
+        Some(End::Left),
+    );
+    let (old_start, new_start) = (overlap.before + end - MARGIN, overlap.after + end - MARGIN);
+    let (tail, tail_resent) = aligned(
+        (before, old_start..before.len()),
+        (after, new_start..after.len()),
+        Some(End::Right),
+    );
+    let tail_edits = tail.edits.iter().map(|edit| edit.behind(old_start, new_start));
+    (head_resent + tail_resent <= RESENT_BYTES_MAX).then(|| Plan {
+        old: head.old.start..old_start + tail.old.end,
+        new: head.new.start..new_start + tail.new.end,
+        edits: head.edits.iter().copied().chain(tail_edits).collect(),
+    })
 }
 
 /// The arguments of `LREM`, if all that has changed is that a large list has lost one element near an end, as queues do. Costs by the
@@ -181,11 +255,14 @@ impl Plan {
 struct Lists<'a> {
     old: &'a [&'a [u8]],
     new: &'a [&'a [u8]],
+    /// Set if these are only one end of two lists, with [`MARGIN`] equal elements towards the rest. Plans must keep those, and can't search
+    /// from the other end, since the rest may have the same element.
+    only: Option<End>,
 }
 
 impl Lists<'_> {
     fn cheapest(self) -> Plan {
-        let Lists { old, new } = self;
+        let Lists { old, new, .. } = self;
         if old.is_empty() || new.is_empty() {
             return Plan::default();
         }
@@ -217,8 +294,18 @@ impl Lists<'_> {
             .flat_map(|(i, j)| RUNS.map(|certain| self.plan(i, j, certain)));
         let plans = std::iter::once(only_prefix)
             .chain(edited)
-            .chain([Plan::default()]);
+            .chain([Plan::default()])
+            .filter(|plan| self.keeps_the_rest(plan));
         plans.min_by_key(|plan| self.cost(plan)).unwrap_or_default()
+    }
+
+    /// Always true of the plan for the common prefix or of that for the common suffix.
+    fn keeps_the_rest(self, plan: &Plan) -> bool {
+        match self.only {
+            None => true,
+            Some(End::Left) => (plan.old.end, plan.new.end) == (self.old.len(), self.new.len()),
+            Some(End::Right) => (plan.old.start, plan.new.start) == (0, 0) && !plan.old.is_empty(),
+        }
     }
 
     /// About the size of a plan's commands.
@@ -349,16 +436,19 @@ impl Lists<'_> {
                 .skip_while(|it| **it == element)
                 .any(|it| *it == element)
         };
-        let count = if is_first_from(0) {
+        let count = if self.only != Some(End::Right) && is_first_from(0) {
             1
         } else {
-            is_last().then_some(-1)?
+            (self.only != Some(End::Left) && is_last()).then_some(-1)?
         };
         Some(Edit::Remove { old: i, count, at: j })
     }
 
     /// The `LINSERT` that inserts `new[j]`, if a neighbour is the first of its kind.
     fn insertion(self, i: usize, j: usize) -> Option<Edit> {
+        if self.only == Some(End::Right) {
+            return None;
+        }
         let is_first = |at: usize| !self.new[..at].contains(&self.new[at]);
         // Among adjacent equal elements it makes no difference where it is inserted.
         let start = j - self.new[..j]

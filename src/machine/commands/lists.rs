@@ -455,13 +455,19 @@ fn edited(command: &Command, keyspace: &Keyspace) -> usize {
     let ([_, count, element, ..], Some(value)) = (command.args(), command.values(keyspace).next()) else {
         return 0;
     };
-    // A feed compares the whole list.
-    if !keyspace.queues.is_empty() {
+    let has_feeds = !keyspace.queues.is_empty();
+    // Under older rules, a feed may compare the whole list.
+    if has_feeds && keyspace.rules < Rules::LIST_ENDS_COMPARED {
         return items_for(value.len() / 2, value);
     }
     if keyspace.rules < Rules::LISTS_SHIFT_NEARER_END {
         return visits_for(value.len(), value);
     }
     let matches = magnitude(Some(count)).unwrap_or(1);
-    visits_for(searched(value, count.starts_with(b"-"), element, matches), value)
+    let elements = searched(value, count.starts_with(b"-"), element, matches);
+    if has_feeds {
+        // A feed aligns those elements, and some at both ends.
+        return items_for((elements + 32).min(value.len() / 2), value);
+    }
+    visits_for(elements, value)
 }

@@ -81,13 +81,21 @@ fn sets_and_sorted_sets() {
 fn lists() {
     let mut small = Pair::default();
     small.step("RPUSH k e0 e1 e2 e3 e4 e5 e6 e7 e8 e9");
-    for mut pair in [small, large("RPUSH", "e#")] {
+    // Of a large list, only the ends are aligned, so no command can search from the other end.
+    for (mut pair, at_right, at_left) in [
+        (small, "LREM 1 v", "LREM -1 g"),
+        (
+            large("RPUSH", "e#"),
+            "LREM -1 v",
+            "LPOP 9; LPUSH e7 e5 g e3 e2 e1 e0 f",
+        ),
+    ] {
         #[rustfmt::skip]
         check(&mut pair, &[
             ("LPUSH k a b", "LPUSH a b"), ("RPUSH k v w x y z", "RPUSH v w x y z"), ("LPOP k 2", "LPOP 2"), ("RPOP k", "RPOP 1"),
             ("LPUSH k c; LTRIM k 0 -2", "LPUSH c; RPOP 1"), ("RPOPLPUSH k k", "LPUSH x; RPOP 1"), ("RPUSH k d; LPOP k", "LPOP 1; RPUSH d"),
-            ("LSET k 0 f", "LSET 0 f"), ("LSET k 5 g", "LSET 5 g"), ("LREM k 1 e6", "LREM 1 e6"), ("LREM k -1 v", "LREM 1 v"),
-            ("LINSERT k BEFORE e8 g", "LINSERT AFTER e7 g"), ("LREM k -1 g", "LREM -1 g"), ("LSET k 8 g", "LSET 8 g"),
+            ("LSET k 0 f", "LSET 0 f"), ("LSET k 5 g", "LSET 5 g"), ("LREM k 1 e6", "LREM 1 e6"), ("LREM k -1 v", at_right),
+            ("LINSERT k BEFORE e8 g", "LINSERT AFTER e7 g"), ("LREM k -1 g", at_left), ("LSET k 8 g", "LSET 8 g"),
             ("LREM k 0 g", "LREM 2 g"), ("LPUSH k h; LREM k 1 e5", "LPUSH h; LREM 1 e5"), ("LPUSH k i; LPOP k", ""),
         ]);
     }
