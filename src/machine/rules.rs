@@ -137,6 +137,8 @@ impl Rules {
     pub const LASTING_SESSIONS: Rules = Rules::RELEASE_0_4;
     /// Feeds compare only the ends of a large list whose middle hasn't changed. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const LIST_ENDS_COMPARED: Rules = Rules::RELEASE_0_4;
+    /// The feed of Redis replicas gets the messages of [`Command::Publish`]. Of the same release as [`Rules::RELEASE_0_4`].
+    pub const REPLICATED_MESSAGES: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -5,6 +5,7 @@
 mod cluster;
 mod examples;
 mod lists;
+mod messages;
 mod random;
 mod replicas;
 mod sizes;

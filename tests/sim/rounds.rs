@@ -55,6 +55,7 @@ const WORKLOADS: &[(&str, Load)] = &[
     ("EVAL script 2 key key", PIPELINED),
     ("MULTI; DECR key; INCR key; EXEC", PIPELINED),
     ("SET key 1; PUBLISH news 1", PIPELINED),
+    ("PUBLISH news 1", PIPELINED),
 ];
 const SCRIPT: &str = "redis.call('DECR', KEYS[1]) return redis.call('INCR', KEYS[2])";
 
@@ -176,7 +177,8 @@ async fn measure_all(feature: Option<Feature>) -> Vec<f64> {
         let senders = clients.iter_mut().take(load.clients).zip(0..);
         join_all(senders.map(|(client, seed)| send(client, &request, load.depth, seed))).await;
         let after = log_entries().await;
-        assert!(after > before, "{request} has logged nothing");
+        let needs_log = !request.starts_with("PUBLISH") || matches!(feature, Some(Replica));
+        assert!(after > before || !needs_log, "{request} has logged nothing");
         all.push(f64::from(after - before) / f64::from((load.clients * load.depth * REPEATS) as u32));
         before = after;
     }

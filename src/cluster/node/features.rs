@@ -77,7 +77,7 @@ impl Node {
         let node = Arc::downgrade(&self.inner);
         let ask = move |request| match node.upgrade() {
             Some(inner) => commands(Node { inner }, request),
-            None => Box::pin(std::future::ready(Reply::err("ERR this node has stopped"))),
+            None => Box::pin(std::future::ready(Reply::err("TRYAGAIN this node has stopped"))),
         };
         let surroundings = &self.parts().computing.surroundings;
         // Can't fail: this is called once.
@@ -107,6 +107,12 @@ impl Node {
     #[must_use]
     pub fn commits_messages(&self) -> bool {
         self.agreed_rules() >= Rules::ORDERED_MESSAGES
+    }
+
+    /// Whether all messages have to be committed, because Redis replicas get only what is in the shards' logs.
+    #[must_use]
+    pub fn replicates_messages(&self) -> bool {
+        self.users().has_redis_replicas() && self.agreed_rules() >= Rules::REPLICATED_MESSAGES
     }
 
     /// Whether shards can tell apart the transactions that share a commit. They can once an upgrade is final.

@@ -37,9 +37,10 @@ struct Inner {
     users: watch::Sender<Arc<Users>>,
     /// The version of `users`. Every request reads it.
     version: AtomicU64,
-    /// See [`Users::are_set`], and whether they have feeds.
+    /// See [`Users::are_set`], whether they have feeds, and whether that of Redis replicas is among them.
     are_set: AtomicBool,
     has_feeds: AtomicBool,
+    has_redis_replicas: AtomicBool,
     begun: Instant,
     /// The end of the time in which the node relies on its users, in milliseconds after `begun`.
     until: AtomicU64,
@@ -56,6 +57,7 @@ impl Default for KnownUsers {
                 version: AtomicU64::new(0),
                 are_set: AtomicBool::new(false),
                 has_feeds: AtomicBool::new(false),
+                has_redis_replicas: AtomicBool::new(false),
                 begun: Instant::now(),
                 until: AtomicU64::new(0),
                 enforced: watch::Sender::new(None),
@@ -93,6 +95,12 @@ impl KnownUsers {
         self.inner.has_feeds.load(Ordering::Acquire)
     }
 
+    /// Whether the feed of Redis replicas is registered. Costs one atomic load.
+    #[must_use]
+    pub(crate) fn has_redis_replicas(&self) -> bool {
+        self.inner.has_redis_replicas.load(Ordering::Acquire)
+    }
+
     /// The users, if they are newer than this version.
     #[must_use]
     pub fn newer_than(&self, version: u64) -> Option<Arc<Users>> {
@@ -109,6 +117,8 @@ impl KnownUsers {
                 self.inner
                     .has_feeds
                     .store(known.all_feeds().next().is_some(), Ordering::Release);
+                let for_redis = known.all_feeds().any(|filter| filter.is_for_redis());
+                self.inner.has_redis_replicas.store(for_redis, Ordering::Release);
                 // Last, because the node may rely on the users as soon as their version shows.
                 self.inner.version.store(known.version(), Ordering::Release);
             }

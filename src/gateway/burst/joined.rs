@@ -15,7 +15,7 @@ use quorate_machine::{Command, Touches};
 impl Running<'_> {
     /// The places of the next items, if there are `EXEC`s or messages among them and they should share a commit.
     pub(super) fn next_mixed(&mut self) -> Option<Vec<usize>> {
-        // A message that follows no command needs no quorum, so it must not wait for a commit.
+        // A message that follows no command needs no quorum, or for Redis replicas that of one shard. So it must not wait for others.
         if self.at < self.unmixed_until
             || !self.may_join
             || self.order.has_failed()
@@ -64,7 +64,7 @@ impl Running<'_> {
         !shards.is_empty() && self.node.can_transact(&shards)
     }
 
-    /// Runs the items at these places atomically, or the first of them if they are slow. A single one must be a data command.
+    /// Runs the items at these places atomically, or the first of them if they are slow. A single one must be a data command or a message.
     pub(super) async fn run_as_transaction(&mut self, places: &[usize]) {
         let request = self.request_for(places);
         let count = request.commands.len();
@@ -144,7 +144,7 @@ impl Running<'_> {
 
     fn request_for(&self, places: &[usize]) -> Execution {
         let items = || places.iter().map(|&at| &self.items[at]);
-        let is_mixed = items().any(Item::is_exec_or_message);
+        let is_mixed = places.len() > 1 && items().any(Item::is_exec_or_message);
         let mut request = Execution {
             commands: Vec::with_capacity(places.len()),
             is_pipeline: places.len() > 1,
@@ -173,7 +173,8 @@ impl Running<'_> {
     }
 }
 
-/// The key for a [`Command::Publish`] beside these commands, so that it needs no further shard.
+/// The key for a [`Command::Publish`] beside these commands, so that it needs no further shard. Messages without commands all have the empty
+/// key, so one shard orders them.
 pub(crate) fn first_key<'a>(mut commands: impl Iterator<Item = &'a Command>) -> Bytes {
     let key = commands.find_map(|command| match command.touches() {
         Touches::Keys(keys) => keys.first().copied().cloned(),

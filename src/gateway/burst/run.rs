@@ -129,6 +129,13 @@ impl Running<'_> {
                 self.order.note(&reply);
                 self.answer(self.at, reply, None);
             }
+            Item::Publish(_) if self.node.replicates_messages() => {
+                let is_message = |item: &&Item| matches!(item, Item::Publish(_));
+                let messages = self.items[self.at..].iter().take_while(is_message).count();
+                let count = if self.may_join { messages } else { 1 };
+                let places: Vec<usize> = (self.at..).take(count).collect();
+                Box::pin(self.run_as_transaction(&places)).await;
+            }
             Item::Publish(message) => {
                 let subscribers = Box::pin(self.node.publish((**message).clone())).await;
                 self.answer(self.at, reached(subscribers), None);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::burst::reached;
+use crate::burst::{Item, reached, run_all};
 use crate::catalogue::errors::{arity, text};
 use quorate_base::Reply;
 use quorate_cluster::{Kind, Node};
@@ -14,7 +14,11 @@ use quorate_machine::glob::matches;
 /// `PUBLISH channel message`, `SPUBLISH channel message`.
 pub(crate) async fn publish(node: &Node, name: &str, args: &[Bytes]) -> Reply {
     let message = ChannelMessage::of_command(name.as_bytes(), &args[0], &args[1]);
-    reached(node.publish(message).await)
+    if !node.replicates_messages() {
+        return reached(node.publish(message).await);
+    }
+    let mut replies = Box::pin(run_all(node, vec![Item::Publish(Box::new(message))])).await;
+    replies.pop().unwrap_or(Reply::Nil)
 }
 
 /// `PUBSUB CHANNELS [pattern] | NUMSUB [channel …] | NUMPAT | SHARDCHANNELS [pattern] | SHARDNUMSUB [channel …]`, for the whole cluster or

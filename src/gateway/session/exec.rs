@@ -74,7 +74,7 @@ impl Session {
         };
         conditions.extend(checks.iter().filter_map(Command::requires));
         if self.node.commits_messages() {
-            commit_messages(&mut multi.queue, id.is_some());
+            commit_messages(&mut multi.queue, id.is_some() || self.node.replicates_messages());
         }
         let before = multi
             .strict

@@ -36,7 +36,7 @@ impl Session {
                 && !self.transaction.has_watched()
                 && self.transaction.multi().is_some_and(is_plain);
             joins.then_some(Joining::Exec)
-        } else if is_first {
+        } else if is_first && !(publishes && !is_open && self.node.replicates_messages()) {
             None
         } else if is_open {
             (publishes || commands::find(&request[0]).is_some()).then_some(Joining::Queues)

@@ -379,7 +379,10 @@ impl Command {
             }
             C::Move { from, to } => keys::move_key(view, from, to),
             C::Put { key, value } => put(view, key, value.as_ref()),
-            C::Publish { messages, .. } => publish(view, messages),
+            C::Publish { messages, .. } => {
+                view.capture_messages(self);
+                publish(view, messages)
+            }
             C::Redo(redo) => redo.run(view),
             C::Feed { key, command } => flat(command.run(view, key)),
             C::Lend(lend) => lend.run(view),

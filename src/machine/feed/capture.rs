@@ -10,7 +10,7 @@ use super::describe::Compared;
 use super::{Cause, Change, Feed, RankedChanges};
 use crate::changes::State;
 use crate::keyspace::{Keyspace, Object, Stored};
-use crate::{Arrangement, Held, Libraries, Rules};
+use crate::{Arrangement, Command, Held, Libraries, Rules};
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::{AttemptId, Millis};
 
@@ -22,6 +22,8 @@ pub(crate) struct Open {
     before: BTreeMap<Bytes, Held>,
     /// The changes up to the last one of whole databases.
     changes: Vec<Change>,
+    /// See `messages.rs`.
+    pub(super) messages: Vec<Change>,
     /// Whether its changes were captured while its commands ran (`segments.rs`).
     pub(crate) is_captured: bool,
 }
@@ -50,14 +52,25 @@ impl Keyspace {
         }
     }
 
-    /// Ends a transaction, or this shard's part of an attempt. `cause` is that of its removals.
+    /// Ends a transaction, or this shard's part of an attempt, which comes with the time of its prepare. `cause` is that of its removals.
     #[inline]
-    pub(crate) fn end_transaction(&mut self, attempt: Option<AttemptId>, cause: Option<Cause>) {
+    pub(crate) fn end_transaction(&mut self, attempt: Option<(AttemptId, Millis)>, cause: Option<Cause>) {
         if !self.queues.is_empty() {
             self.open.is_captured = false;
             self.compare(cause);
-            let changes = std::mem::take(&mut self.open.changes);
+            let mut changes = std::mem::take(&mut self.open.changes);
+            changes.append(&mut self.open.messages);
             self.queues.commit(self.open.time, attempt, changes, self.rules);
+        }
+    }
+
+    /// Keeps what feeds need of a prepared attempt and can't find in its writes. `changes` are those of its segments.
+    pub(crate) fn stage(&mut self, attempt: AttemptId, commands: &[Command], changes: Option<RankedChanges>) {
+        if let Some(changes) = changes {
+            self.queues.stage(attempt, changes);
+        } else {
+            let messages = self.messages_in(commands);
+            self.queues.stage_messages(attempt, messages);
         }
     }
 

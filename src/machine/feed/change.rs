@@ -17,7 +17,7 @@ pub struct Change {
     pub database: u16,
     /// In upper case, with the subcommand if there is one.
     pub command: Cow<'static, str>,
-    /// The key's name. `None`: the change is about whole databases, or about libraries of functions.
+    /// The key's name, or a message's channel. `None`: the change is about whole databases, or about libraries of functions.
     pub name: Option<Bytes>,
     /// The arguments behind the key.
     pub args: Vec<Bytes>,
@@ -33,7 +33,9 @@ pub(super) enum Audience {
     #[default]
     All,
     Consumers,
+    /// Redis replicas and standbys.
     Replicas,
+    RedisReplicas,
     Standbys,
 }
 
@@ -74,6 +76,7 @@ impl Change {
         let is_named = |arg: &Bytes| filter.database.is_none_or(|only| *arg == only.to_string());
         match (&self.name, &*self.command) {
             _ if self.audience == Audience::Standbys => filter.is_for_standbys(),
+            _ if self.audience == Audience::RedisReplicas => filter.is_for_redis(),
             _ if self.audience == Audience::Replicas => filter.is_for_replicas(),
             _ if self.audience == Audience::Consumers && filter.is_for_replicas() => false,
             (Some(name), _) => filter.matches(self.database, name),

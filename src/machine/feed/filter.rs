@@ -28,6 +28,12 @@ impl Filter {
         super::is_backlog(&self.key)
     }
 
+    /// Whether this is the feed of Redis replicas, and not that of standbys.
+    #[must_use]
+    pub fn is_for_redis(&self) -> bool {
+        split(&self.key) == super::REPLICATION
+    }
+
     pub(super) fn is_for_standbys(&self) -> bool {
         split(&self.key) == super::STANDBY
     }

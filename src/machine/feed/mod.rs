@@ -13,6 +13,7 @@ mod capture;
 mod change;
 mod describe;
 mod filter;
+mod messages;
 mod pieces;
 mod queue;
 mod segments;

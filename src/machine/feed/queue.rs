@@ -13,6 +13,8 @@ use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
+    /// The time of the commit. For a part with messages it is that of the prepare, since its client may have published more before the
+    /// commit was logged.
     pub time: Millis,
     /// The records with smaller numbers were committed here before this transaction took its locks, so they must come first. Among them
     /// are all that share a key with it.
@@ -120,7 +122,7 @@ pub(crate) struct Head {
 struct Queue {
     head: Head,
     records: imbl::Vector<Arc<Record>>,
-    /// The changes of the prepared attempts that have segments.
+    /// The changes of the prepared attempts that have segments, and the messages of all.
     staged: BTreeMap<AttemptId, Arc<RankedChanges>>,
     bytes: usize,
 }
@@ -266,8 +268,22 @@ impl Queues {
         }
     }
 
+    /// Keeps the messages of a prepared attempt whose changes are found only at its commit.
+    pub(crate) fn stage_messages(&mut self, attempt: AttemptId, messages: Vec<Change>) {
+        if messages.is_empty() {
+            return;
+        }
+        let messages = Arc::new(RankedChanges::unranked(messages));
+        for queue in self.0.values_mut().filter(|it| it.head.filter.is_for_redis()) {
+            queue.staged.insert(attempt, Arc::clone(&messages));
+        }
+    }
+
+    /// Whether the changes of an attempt's keys are known to be staged. If it has segments that have only published, comparing its keys at
+    /// the commit finds nothing more.
     pub(crate) fn has_staged(&self, attempt: AttemptId) -> bool {
-        self.0.values().any(|queue| queue.staged.contains_key(&attempt))
+        let mut staged = self.0.values().filter_map(|queue| queue.staged.get(&attempt));
+        staged.any(|ranked| !ranked.are_only_messages())
     }
 
     pub(crate) fn abort(&mut self, attempt: AttemptId) {
@@ -277,11 +293,11 @@ impl Queues {
         }
     }
 
-    /// Records a transaction for each feed, with the changes that concern it.
+    /// Records a transaction for each feed, with the changes that concern it. An attempt comes with the time of its prepare.
     pub(super) fn commit(
         &mut self,
         time: Millis,
-        attempt: Option<AttemptId>,
+        attempt: Option<(AttemptId, Millis)>,
         mut all: Vec<Change>,
         rules: Rules,
     ) {
@@ -296,9 +312,15 @@ impl Queues {
                 all.iter().filter(|change| concerns(change)).cloned().collect()
             };
             match attempt {
-                Some(attempt) => {
+                Some((attempt, prepared_at)) => {
                     let follows = queue.head.prepared.remove(&attempt).unwrap_or(0);
-                    let what = match queue.staged.remove(&attempt) {
+                    let staged = queue.staged.remove(&attempt);
+                    let publishes = staged.iter().flat_map(|it| &it.changes).any(Change::is_message);
+                    let time = if publishes { prepared_at } else { time };
+                    let what = match staged {
+                        Some(messages) if messages.are_only_messages() && !changes.is_empty() => {
+                            What::Part(attempt, [&changes[..], &messages.changes].concat())
+                        }
                         Some(ranked) => What::Parts(attempt, Arc::unwrap_or_clone(ranked)),
                         None => What::Part(attempt, changes),
                     };

@@ -67,14 +67,25 @@ impl RankedChanges {
     }
 
     /// Adds what a segment has done.
-    pub(crate) fn add(&mut self, rank: Rank, before: &Before, view: &Overlay<'_>) {
+    pub(crate) fn add(&mut self, rank: Rank, commands: &[Command], before: &Before, view: &Overlay<'_>) {
         let keys = before.0.iter().map(|(key, held)| {
             Compared::new(key, held, state(view, key), view.writes.keys.contains_key(key))
         });
         let mut keys: SmallVec<[_; 2]> = keys.collect();
         view.base()
             .describe(&mut keys, view.now(), None, &mut self.changes);
+        self.changes.extend(view.base().messages_in(commands));
         self.ranks.resize(self.changes.len(), rank);
+    }
+
+    /// Changes that belong to a commit as a whole.
+    pub(super) fn unranked(changes: Vec<Change>) -> RankedChanges {
+        let ranks = vec![Rank::MAX; changes.len()];
+        RankedChanges { changes, ranks }
+    }
+
+    pub(super) fn are_only_messages(&self) -> bool {
+        !self.changes.is_empty() && self.changes.iter().all(Change::is_message)
     }
 
     pub(super) fn concerning(self: &Arc<Self>, filter: &Filter) -> Arc<RankedChanges> {

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::{Base, Lookups, Overlay};
+use crate::Command;
 use crate::notices::{Before, ChannelMessage, Notice, Publication, Touched};
 
 impl Overlay<'_> {
@@ -55,6 +56,13 @@ impl Overlay<'_> {
     /// Adds a message, which is published if the writes are committed.
     pub fn publish(&mut self, message: ChannelMessage) {
         self.published.push(Publication::Message(message));
+    }
+
+    /// Lets feeds have the messages of a command among direct writes. Those of buffered ones are captured with their commit.
+    pub(crate) fn capture_messages(&mut self, command: &Command) {
+        if let Base::Direct { keyspace, .. } = &mut self.base {
+            keyspace.capture_messages(std::slice::from_ref(command));
+        }
     }
 
     /// Takes the events and messages since the last call.

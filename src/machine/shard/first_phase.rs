@@ -158,9 +158,7 @@ impl Shard {
         self.keyspace.grants = grants;
         self.note_script_time(&prepare.conditions, applying.time);
         self.store(prepare.attempt, intent);
-        if let Some(changes) = changes {
-            self.keyspace.queues.stage(prepare.attempt, changes);
-        }
+        self.keyspace.stage(prepare.attempt, &prepare.commands, changes);
         let rules = self.keyspace.rules;
         self.keyspace
             .interest

@@ -149,7 +149,7 @@ pub(super) fn of_buffered(
             .changes
             .is_some()
             .then(|| Before::of(&commands[range.clone()], view));
-        for at in range {
+        for at in range.clone() {
             let mut reply = run_one(&commands[at], view, false);
             bytes += reply.weight();
             if bytes > most {
@@ -165,7 +165,7 @@ pub(super) fn of_buffered(
             all.replies.push(reply);
         }
         if let Some((changes, before)) = all.changes.as_mut().zip(before) {
-            changes.add(segment.rank, &before, view);
+            changes.add(segment.rank, &commands[range], &before, view);
         }
         all.published
             .extend(Some((segment.rank, view.take_published())).filter(|(_, some)| !some.is_empty()));

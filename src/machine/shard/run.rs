@@ -102,7 +102,10 @@ impl Shard {
         self.write_as(writes, version, version);
         match ran.changes {
             Some(changes) => self.keyspace.end_segments(changes),
-            None => self.keyspace.end_transaction(None, None),
+            None => {
+                self.keyspace.capture_messages(commands);
+                self.keyspace.end_transaction(None, None);
+            }
         }
         Response::Replies(ran.replies)
     }

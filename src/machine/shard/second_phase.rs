@@ -88,7 +88,7 @@ impl Shard {
     /// Applies the writes of a prepared attempt, keeps its vote, and unlocks its keys.
     fn commit(&mut self, attempt: AttemptId, intent: Intent, applying: &mut Applying) {
         let version = self.version_for(&intent, applying);
-        self.write_for(attempt, intent.writes, version, applying);
+        self.write_for((attempt, intent.since), intent.writes, version, applying);
         let kept = Kept {
             coordinator: intent.coordinator,
             replies: intent.replies,
@@ -100,7 +100,7 @@ impl Shard {
     /// Drops the writes of a prepared attempt, and unlocks its keys.
     fn abort(&mut self, attempt: AttemptId, intent: Intent, applying: &mut Applying) {
         if mutant::is(Mutant::AbortAppliesIntent) {
-            self.write_for(attempt, intent.writes, applying.version, applying);
+            self.write_for((attempt, intent.since), intent.writes, applying.version, applying);
         }
         self.keyspace.queues.abort(attempt);
         if mutant::is(Mutant::AbortKeepsLocks) {
@@ -109,11 +109,19 @@ impl Shard {
         self.unlock(attempt, &intent.scope, applying);
     }
 
-    fn write_for(&mut self, attempt: AttemptId, writes: Writes, version: u64, applying: &Applying) {
+    /// `prepared` is the attempt with the time of its prepare.
+    fn write_for(
+        &mut self,
+        prepared: (AttemptId, Millis),
+        writes: Writes,
+        version: u64,
+        applying: &Applying,
+    ) {
+        let (attempt, _) = prepared;
         self.keyspace.interest.tracked.by(Some(attempt.txn));
         self.keyspace.open.is_captured = self.keyspace.queues.has_staged(attempt);
         self.write_as(writes, version, applying.version);
-        self.keyspace.end_transaction(Some(attempt), None);
+        self.keyspace.end_transaction(Some(prepared), None);
     }
 
     fn keep_vote(&mut self, attempt: AttemptId, kept: Kept) {

@@ -8,15 +8,18 @@
 //!   reads all shards, finds it prepared nowhere, all its parts have been read.
 //! - **Order.** On each of its shards, a transaction follows the records that were committed before it took its locks. That agrees with real
 //!   time, so there is no cycle, and the first record of some shard can always go next.
+//! - **Messages** for Redis replicas also follow earlier writes on other shards (`messages.rs`).
 //! - **Marks.** A cut that all shards have recorded is a state that the cluster had. So is the end of the feed if a survey finds nothing new
 //!   and nothing prepared.
 
 mod entries;
+mod messages;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use self::entries::{Entries, encode};
+use self::messages::{CommitId, Messages};
 use quorate_base::limits::{BATCH_BYTES_MAX, CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 use quorate_machine::Rank;
@@ -58,6 +61,8 @@ struct Source {
     joining: Option<(u64, Vec<Change>)>,
     /// For the records that came in pieces, the number of the first one. Pieces count as merged only together with their record.
     first_pieces: BTreeMap<u64, u64>,
+    /// For replicas: [`Record::follows`] and the number of each part of an attempt among `records`.
+    parts_by_follows: BTreeSet<(u64, u64)>,
 }
 
 impl Source {
@@ -84,12 +89,12 @@ pub struct Survey {
     complete: BTreeSet<Joint>,
     /// [`Merger::read`] at the beginning.
     read: u64,
-    has_prepared: bool,
+    prepared: BTreeSet<AttemptId>,
 }
 
 impl Survey {
     pub fn note(&mut self, page: &Page) {
-        self.has_prepared |= !page.prepared.is_empty();
+        self.prepared.extend(&page.prepared);
         if mutant::is(Mutant::FeedSplitsTransaction) {
             return;
         }
@@ -112,6 +117,7 @@ pub struct Merger {
     joints: BTreeMap<Joint, Parts>,
     /// Those of which parts may be missing.
     incomplete: BTreeSet<Joint>,
+    messages: Messages,
     /// The number of records read so far.
     read: u64,
     /// Whether the records that were read are a state that the cluster had.
@@ -145,6 +151,7 @@ impl Merger {
             last: description.last,
             joints: BTreeMap::new(),
             incomplete: BTreeSet::new(),
+            messages: Messages::default(),
             read: 0,
             bytes: 0,
             is_quiet: false,
@@ -173,7 +180,7 @@ impl Merger {
     /// Whether records wait for a survey.
     #[must_use]
     pub fn needs_survey(&self) -> bool {
-        !self.incomplete.is_empty()
+        !self.incomplete.is_empty() || self.messages.need_survey()
     }
 
     /// Takes the page that was read from [`Merger::next_of`] on. Ends the feed if the shard has lost records.
@@ -206,6 +213,13 @@ impl Merger {
                 }
                 self.joints.entry(joint).or_default().insert(shard, number);
             }
+            if self.format == Format::Replication {
+                let id = CommitId::of(shard, number, &record);
+                self.messages.note(id, &record, self.read);
+                if let CommitId::Joint(Joint::Attempt(_)) = id {
+                    source.parts_by_follows.insert((record.follows, number));
+                }
+            }
             source.records.insert(number, record);
         }
     }
@@ -215,7 +229,7 @@ impl Merger {
         Survey {
             complete: self.incomplete.clone(),
             read: self.read,
-            has_prepared: false,
+            prepared: BTreeSet::new(),
         }
     }
 
@@ -226,8 +240,9 @@ impl Merger {
             return;
         }
         self.incomplete.retain(|joint| !survey.complete.contains(joint));
+        self.messages.end_survey(survey, &self.sources);
         self.is_quiet =
-            survey.read == self.read && !survey.has_prepared || mutant::is(Mutant::FeedMarksAnyState);
+            survey.read == self.read && survey.prepared.is_empty() || mutant::is(Mutant::FeedMarksAnyState);
     }
 
     fn is_merged(&self, shard: u16, below: u64) -> bool {
@@ -236,7 +251,12 @@ impl Merger {
 
     /// The records that are merged together with a shard's first one, if they can go next.
     fn ready(&self, shard: u16) -> Option<Parts> {
-        let (&number, record) = self.sources.get(&shard)?.records.first_key_value()?;
+        self.ready_at(shard, *self.sources.get(&shard)?.records.keys().next()?)
+    }
+
+    /// The same for a record that is the first, or a part of an attempt.
+    fn ready_at(&self, shard: u16, number: u64) -> Option<Parts> {
+        let record = self.sources.get(&shard)?.records.get(&number)?;
         let Some(joint) = Joint::of(record) else {
             let waits = matches!(record.what, What::After { shard, below } if !self.is_merged(shard, below));
             return (!waits).then(|| [(shard, number)].into());
@@ -255,8 +275,13 @@ impl Merger {
         if let Some((shard, _)) = self.progress.partial {
             return Some((shard, self.ready(shard)?));
         }
-        let first_of =
-            |(&shard, source): (_, &Source)| Some((source.records.first_key_value()?.1.time, shard));
+        if let Some(next) = self.next_for_messages() {
+            return Some(next);
+        }
+        let first_of = |(&shard, source): (_, &Source)| {
+            let (&number, record) = source.records.first_key_value()?;
+            (!self.messages.has(CommitId::of(shard, number, record))).then_some((record.time, shard))
+        };
         let firsts = self.sources.iter().filter_map(first_of);
         let (_, oldest) = firsts.clone().min()?;
         if let Some(parts) = self.ready(oldest) {
@@ -376,10 +401,14 @@ impl Merger {
         if let Some(joint) = Joint::of(&records[0]) {
             self.joints.remove(&joint);
         }
+        self.messages
+            .remove(CommitId::of(shard, parts[&shard], &records[0]));
         self.bytes -= weight();
         for (&shard, &number) in parts {
             let source = self.sources.entry(shard).or_default();
-            source.records.remove(&number);
+            if let Some(record) = source.records.remove(&number) {
+                source.parts_by_follows.remove(&(record.follows, number));
+            }
             for merged in source.first_pieces.remove(&number).unwrap_or(number)..=number {
                 self.progress.shards.entry(shard).or_default().insert(merged);
             }

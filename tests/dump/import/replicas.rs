@@ -122,6 +122,67 @@ fn a_replica_gets_later_changes_of_libraries() {
 }
 
 #[test]
+fn subscribers_at_a_replica_get_each_message_once_and_in_order() {
+    use test_support::wire::{Client, Reply, words};
+
+    if !Redis::is_installed() {
+        return;
+    }
+    let (cluster, mut quorate, mut redis) = start(3, 4);
+    point(&mut redis, cluster.addrs()[0]);
+    call(&mut quorate, "CONFIG SET notify-keyspace-events KEA");
+    let send = |client: &mut Client, lines: &str| {
+        let request = |line: &str| words(&line.split(' ').collect::<Vec<_>>());
+        let requests: Vec<_> = lines.split("; ").map(request).collect();
+        client.pipeline(&requests).expect("it answers")
+    };
+    let open = |address| Client::open(address).expect("it listens");
+    let (mut publisher, mut here, mut there) = (
+        open(cluster.addrs()[1]),
+        open(cluster.addrs()[2]),
+        open(redis.addr),
+    );
+    send(&mut here, "SUBSCRIBE c; SSUBSCRIBE c");
+    send(&mut there, "PSUBSCRIBE *; SSUBSCRIBE c");
+    let (mut sent, large) = (Vec::new(), "x".repeat(2 << 20));
+    for lines in [
+        "PUBLISH c #",
+        "SPUBLISH c #",
+        &format!("PUBLISH c #{large}"),
+        "PUBLISH c #; PUBLISH c #; SPUBLISH c #; PUBLISH c #",
+        "SET a 1; PUBLISH c #; SET b 1; PUBLISH c #; SET c 1; PUBLISH c #; SET d 1; PUBLISH c #",
+        "MULTI; PUBLISH c #; SPUBLISH c #; EXEC",
+        "MULTI; MSET a 2 b 2 c 2 d 2; PUBLISH c #; EXEC",
+        "PUBLISH c #",
+        "EVAL redis.call('INCR','a');redis.call('PUBLISH','c','#');redis.call('SPUBLISH','c','#') 0",
+        "MULTI; FLUSHDB; SET last 1; PUBLISH c #; EXEC",
+        "PUBLISH c #",
+    ] {
+        let mut lines = lines.to_owned();
+        while lines.contains('#') {
+            sent.push(format!("m{}.", sent.len()));
+            lines = lines.replacen('#', &sent[sent.len() - 1], 1);
+        }
+        let replies = send(&mut publisher, &lines);
+        let is_plain = lines.starts_with("PUBLISH");
+        assert!(
+            !is_plain || replies.iter().all(|it| *it == Reply::Int(1)),
+            "{replies:?}"
+        );
+    }
+    for subscriber in [&mut here, &mut there] {
+        let next = |_| match subscriber.receive().expect("a message comes") {
+            Reply::Array(parts) => parts.last().and_then(Reply::text).expect("a text"),
+            other => panic!("{other:?}"),
+        };
+        let heard: Vec<String> = sent.iter().map(next).map(|it| it.replace(&large, "")).collect();
+        assert_eq!(heard, sent);
+    }
+    assert_eq!(redis.ask("KEYS *"), ask(&mut quorate, "KEYS *"));
+    assert!(!log(&redis).contains("CRITICAL"));
+}
+
+#[test]
 fn info_and_role_show_how_far_a_replica_is() {
     if !Redis::is_installed() {
         return;

@@ -36,7 +36,11 @@ impl Cluster {
 
     /// A cluster in which this feed has begun, and its merger.
     pub fn with(feed: Feed) -> (Cluster, Merging) {
-        let (mut cluster, mut merging) = (Cluster::new(), Merging::default());
+        Cluster::new().begin(feed)
+    }
+
+    pub fn begin(self, feed: Feed) -> (Cluster, Merging) {
+        let (mut cluster, mut merging) = (self, Merging::default());
         let start = FeedStep::Start(feed.filter.clone());
         assert_eq!(
             cluster.command(FeedCommand::Create(feed, None)),
