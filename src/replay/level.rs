@@ -40,6 +40,10 @@ impl Known {
                         known.participants.insert(attempt, participants);
                         (attempt, deadline)
                     }
+                    Event::Proposed(attempt, participants) => {
+                        known.participants.insert(attempt, participants);
+                        continue;
+                    }
                     Event::Staged(staged) => {
                         known
                             .participants
@@ -113,13 +117,17 @@ impl Known {
             };
             // A shard refuses prepares after their deadline, so any part that it has in the commit is in the entries that it has applied. It
             // may have forgotten that by now: another group can log the commit much later, after an outage or a jump of the clocks.
-            let deadline = self.deadlines.get(attempt);
-            if deadline.is_some_and(|deadline| line.machine.time() > *deadline) {
+            let time = line.machine.time().max(line.reach().saturating_sub(SKEW_MS));
+            if self
+                .deadlines
+                .get(attempt)
+                .is_some_and(|deadline| time > *deadline)
+            {
                 return false;
             }
             // If the shard has gone on for longer, or if it was replayed only from a later state on, it has had its part, and may have
-            // forgotten it.
-            let may_lack = line.is_at_end()
+            // forgotten it. Entries after the moment prove nothing by themselves: by a clock that is ahead, a lost prepare is later still.
+            let may_lack = !line.is_complete()
                 && line.reach() <= at + SKEW_MS / 2
                 && line.begun.is_none_or(|begun| begun <= at);
             let has_ended = self

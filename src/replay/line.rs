@@ -16,6 +16,8 @@ pub(super) enum Event {
     /// A coordinator has recorded its commit, with this deadline and these participants.
     Decided(AttemptId, Millis, Vec<GroupId>),
     Staged(Staged),
+    /// After the moment, a coordinator is asked to record its commit, with these participants.
+    Proposed(AttemptId, Vec<GroupId>),
 }
 
 impl Event {
@@ -161,11 +163,6 @@ impl Line {
         Ok(())
     }
 
-    /// Whether the log ends here, as far as it is known.
-    pub(crate) fn is_at_end(&self) -> bool {
-        self.ahead.is_empty() && !self.is_complete
-    }
-
     /// What has happened to the attempts that may be open in any group: lately, with its time, and what the state remembers of before.
     pub(crate) fn events(&self) -> Vec<(Millis, Event)> {
         let mut events: Vec<Event> = Vec::new();
@@ -179,11 +176,15 @@ impl Line {
         if let Some(coordinator) = self.machine.as_coordinator() {
             let ahead = self.ahead.iter().flatten().flat_map(|batch| &batch.requests);
             let ahead = ahead.filter_map(|request| match &request.body {
-                Body::Stage(stage) | Body::StageBatch(stage, _) => Some(&stage.staged),
+                Body::Stage(stage) | Body::StageBatch(stage, _) => Some(Event::Staged(stage.staged.clone())),
+                Body::Decide(decide) => match Event::of(&decide.decision)? {
+                    Event::Decided(attempt, _, participants) => Some(Event::Proposed(attempt, participants)),
+                    _ => None,
+                },
                 _ => None,
             });
-            let staged = coordinator.staged().values().chain(ahead);
-            events.extend(staged.cloned().map(Event::Staged));
+            let staged = coordinator.staged().values().cloned().map(Event::Staged);
+            events.extend(staged.chain(ahead));
             let decided = coordinator.unretired().values();
             events.extend(decided.filter_map(Event::of));
         }

@@ -376,10 +376,12 @@ fn a_commit_that_is_logged_long_after_its_other_parts_is_whole() {
     world.ask(shard(1), commit());
     world.now += 100;
     world.ask(shard(0), run("SET last 1"));
-    world.now += 100;
-    world.end();
-    for past in [world.latest(), world.past(world.now - 1)] {
-        let shards = found(&past.expect("no log lacks anything"));
+    for until in [Millis::MAX, world.now] {
+        let mut replay = world.replay(until).expect("all entries are known");
+        for (group, (talk, _)) in &world.groups {
+            replay.note_end(*group, talk.index, world.now + 1000);
+        }
+        let shards = found(&replay.finish().expect("no log lacks anything"));
         assert_eq!([&shards[0]["a"], &shards[1]["b"], &shards[0]["last"]], ["1"; 3]);
     }
 }
@@ -408,6 +410,8 @@ fn the_latest_moment_is_before_a_transaction_that_is_cut_in_two() {
         world
             .log
             .retain(|(group, index, _)| *group != shard(1) || *index <= archived);
+        let cut = world.past(committed).expect_err("a shard lacks its part");
+        assert!(cut.contains("the archives of shard-1 end at"), "{cut}");
         let past = world.latest().expect("an earlier moment is whole");
         let keys: Vec<String> = found(&past).into_iter().flat_map(BTreeMap::into_keys).collect();
         assert_eq!(keys, ["early"], "{ahead}");
