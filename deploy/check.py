@@ -59,6 +59,7 @@ def check_chart(binary, values):
         variables = variables_of_pod(container, index)
         own, first = variables["QUORATE_ANNOUNCE_PEER"], variables["QUORATE_BOOTSTRAP"].split(",")
         assert own == f"cache-{index}.{pods['serviceName']}.shop.svc.cluster.local:7101" and first[at : at + 1] in ([own], []), variables
+        assert variables["QUORATE_TOKEN"] == "shop/cache", variables
         check_settings(binary, variables)
 
 

@@ -13,6 +13,8 @@ x-node: &node
 
 x-settings: &settings
   QUORATE_BOOTSTRAP: db1:7101,db2:7101,db3:7101
+  # A node with an empty volume joins only nodes with this token, and no cluster begins without all three.
+  QUORATE_TOKEN: ${COMPOSE_PROJECT_NAME:-quorate}
 
 services:
   db1:

@@ -1,19 +1,7 @@
-//! Mutation testing: deliberate faults that the simulations have to find (`docs/testing.md`).
-//!
-//! A fault stands at the edge of a function, so that it doesn't obscure the correct code. It is an early return, or it overrides a small
-//! predicate:
-//!
-//! ```text
-//!  fn is_past(&self, deadline: Millis) -> bool {
-//!      !mutant::is(Mutant::LatePrepareAccepted) && self.time > deadline
-//!  }
-//! ```
+//! Mutation testing: deliberate faults that the simulations have to find (`docs/testing.md`). `mutant/declaring.rs` tells how to plant one.
 //!
 //! In release builds without the feature `mutants`, [`is`] is always `false` and the compiler removes the faults. In others, [`activate`]
 //! selects one fault for the whole process.
-//!
-//! `tests/mutations.rs` looks for the faults of [`Hunt::Logs`] and [`Hunt::Slots`]. Those of [`Hunt::Nodes`] and [`Hunt::Members`], such as
-//! a skipped fsync, need a simulation of whole nodes (`tests/sim`).
 //!
 //! Each fault names the promise of `src/ARCHITECTURE.md` that it breaks first.
 
@@ -311,6 +299,18 @@ mutants! {
     ClaimIgnored "claim-ignored" "P23" Orchestrated;
     /// A node is linked although its data directory is from before its last refill.
     OldVolumeAccepted "old-volume-accepted" "P23" Orchestrated;
+    /// An empty node joins any cluster that dials its address.
+    EmptyNodeTrustsAnyPeer "empty-node-trusts-any-peer" "P27" Neighbours;
+    /// Empty nodes create a cluster although a node of their config has not answered.
+    SilenceTakenForEmpty "silence-taken-for-empty" "P27" Neighbours;
+    /// An empty node whose config names no other creates a cluster before an unanswered call to it can be repeated.
+    FirstNodeListensBriefly "first-node-listens-briefly" "P27" Neighbours;
+    /// An empty node whose seeds don't answer joins any cluster that claims it.
+    AnyClaimFollowed "any-claim-followed" "P27" Neighbours;
+    /// A second process of a node replaces the links of the first.
+    CopyLinked "copy-linked" "P27" Neighbours;
+    /// A second process of a node gets its address into the cluster map.
+    CopyAnnounced "copy-announced" "P27" Neighbours;
     /// A node that has lost its disk follows a leader of any term.
     EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
     /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.

@@ -157,6 +157,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         processors_of_a_node(&text)?,
         options.shards.as_deref(),
     );
+    text = template::set(&text, "cluster", "token", random_text());
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
@@ -252,8 +253,11 @@ fn with_data_in(text: &str, dir: &Path) -> String {
 
 /// The text of a config file with a random password of 128 bits.
 fn with_password(text: &str) -> String {
-    let password = format!("{:016x}{:016x}", random_u64(), random_u64());
-    template::set(text, "access", "requirepass", password)
+    template::set(text, "access", "requirepass", random_text())
+}
+
+fn random_text() -> String {
+    format!("{:016x}{:016x}", random_u64(), random_u64())
 }
 
 /// The text of a config file whose ports all take only TLS.
@@ -413,6 +417,9 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, base: u16, protection
             "  {place}quorate server --config {file} --node {}",
             node + 1
         );
+    }
+    if count > 1 {
+        text += "The cluster begins when all of them run.\n";
     }
     let host = hosts.first().map_or(String::new(), |host| format!("-h {host} "));
     let _ = write!(

@@ -16,20 +16,28 @@ pub struct Model {
     pub ports: Vec<(&'static str, u16)>,
     pub tls: TlsSection,
     pub peers: PeersSection,
+    /// The cluster's `token`. Empty if it has none, or was asked.
+    pub token: String,
 }
 
 impl Model {
     /// The first node of a config file.
     pub fn of_file(file: &Path) -> Result<Model, String> {
-        let (section, tls, peers) =
+        let (token, section, tls, peers) =
             match ConfigFile::load_for_client(file).map_err(|e| format!("--like: {e}"))? {
-                ConfigFile::Cluster(mut config) => (config.nodes.swap_remove(0), config.tls, config.peers),
-                ConfigFile::Node(node) => (node.section, node.tls, node.peers),
+                ConfigFile::Cluster(mut config) => (
+                    config.cluster.token,
+                    config.nodes.swap_remove(0),
+                    config.tls,
+                    config.peers,
+                ),
+                ConfigFile::Node(node) => (node.changes.token().into(), node.section, node.tls, node.peers),
             };
         Ok(Model {
             ports: ports(&section),
             tls,
             peers,
+            token,
         })
     }
 

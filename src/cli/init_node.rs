@@ -66,6 +66,10 @@ pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String>
     // Of all nodes of the cluster, no other has this address and port.
     let name = format!("node-{ip}-{}", ports[0].1).replace(':', "-");
     text = with_security(text, &model)?;
+    if !model.token.is_empty() {
+        text = text.replace("\n# [cluster]\n", "\n[cluster]\n");
+        text = template::set(&text, "cluster", "token", model.token.as_str());
+    }
     if wishes.by_tls {
         text = init::with_tls(&text);
     }

@@ -12,7 +12,7 @@ use quorate::host::Tcp;
 use quorate::storage::{Store, open_store};
 
 use super::source::{Found, Role};
-use super::{out, run};
+use super::{out, run, workdir};
 
 /// A member of a cluster, ready to start.
 pub struct Member {
@@ -27,6 +27,15 @@ pub struct Member {
 /// # Errors
 /// The user has been told. This is the program's exit code.
 pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
+    if found.data_dir.is_none() {
+        let (node, dir) = match &found.role {
+            Role::Bootstrap(config, node) => {
+                (Some(*node), config.cluster.data_dir.join(format!("node-{node}")))
+            }
+            Role::Joins(own) => (None, own.data_dir.clone()),
+        };
+        workdir::check(Path::new(&found.file), node, &dir).map_err(wrong)?;
+    }
     let (mut config, node) = match found.role {
         Role::Bootstrap(config, node) => (*config, node),
         Role::Joins(own) => return by_itself(*own, &found.file, found.data_dir, zone),

@@ -37,6 +37,7 @@ mod txn;
 mod upgrade;
 mod user;
 mod variables;
+mod workdir;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

@@ -79,7 +79,7 @@ pub use execute::shards::moved::Waits as MoveWaits;
 pub use feeds::{Feeds, new_feed};
 pub use health::{Cause, Finding, Sickness};
 pub use joining::error::JoinError;
-pub use joining::newcomer::{announce, join, look_for_cluster};
+pub use joining::newcomer::{join, look_for_cluster};
 pub use joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
 pub use map::shards::{Giving, ShardRow, SlotsRow};
 pub use map::topology::{Routes, ShownNode, Topology};
@@ -101,6 +101,7 @@ pub use services::settings::ClusterSettings;
 pub use services::users::ClusterUsers;
 pub use settings::{Setting, SettingStatus, SettingValue, Settings};
 pub use start::env::{Env, OpenDisk};
+pub use start::join::listening_time;
 pub use start::salvage::{SalvageError, Salvaged, salvage};
 pub use start::{NodeOptions, StartError, caught_up, newest_rules, start};
 pub use status::diagnosis::{

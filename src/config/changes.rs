@@ -9,7 +9,8 @@ use super::check::{Wrong, bad};
 use super::settings::check_key;
 
 /// The keys of `[cluster]` that a node's own file may have. Where data is doesn't depend on them.
-pub(super) const OF_CLUSTER: [&str; 6] = [
+pub(super) const OF_CLUSTER: [&str; 7] = [
+    "token",
     "reads",
     "leaders",
     "debug_commands",
@@ -49,6 +50,14 @@ impl Changes {
     #[must_use]
     pub fn inherits(&self) -> bool {
         !self.is_complete
+    }
+
+    /// The `token` that the node's cluster must have. Empty: any.
+    #[must_use]
+    pub fn token(&self) -> &str {
+        let mut keys = self.keys.iter();
+        let found = keys.find(|(section, key, _)| *section == "cluster" && key == "token");
+        found.and_then(|(.., value)| value.as_str()).unwrap_or_default()
     }
 
     /// Checks each key by itself. Only a node that knows the cluster's other settings can tell whether it fits them: see

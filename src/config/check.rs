@@ -125,6 +125,9 @@ impl Config {
         if cluster.name.is_empty() || cluster.name.len() > 64 {
             return bad("cluster.name", "must have 1 to 64 bytes".into());
         }
+        if cluster.token.len() > 128 {
+            return bad("cluster.token", "must have at most 128 bytes".into());
+        }
         if !(1..=SHARDS_MAX).contains(&cluster.shards) {
             return bad(
                 "cluster.shards",

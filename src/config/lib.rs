@@ -87,12 +87,19 @@ pub struct Config {
     joined: Option<Box<shared::Joined>>,
     #[serde(skip)]
     auto_shards: bool,
+    /// All nodes run in one process, for trying and testing. Such a cluster begins without listening for an earlier one.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub is_dev: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ClusterSection {
     pub name: String,
+    /// Tells this cluster from others, for nodes whose data directory is empty. Empty: they go by the nodes' addresses.
+    #[serde(default)]
+    pub token: String,
     /// The number with which the cluster is created. See also [`Config::has_auto_shards`].
     #[serde(default = "default_shards", deserialize_with = "shards::number_or_auto")]
     pub shards: u16,
@@ -363,6 +370,7 @@ impl Config {
         let config = Config {
             cluster: ClusterSection {
                 name: "dev".into(),
+                token: String::new(),
                 shards,
                 // So that each node can lead one.
                 coordinators: nodes.min(64),
@@ -387,6 +395,7 @@ impl Config {
             nodes: (0..nodes).map(section).collect(),
             joined: None,
             auto_shards: false,
+            is_dev: true,
         };
         let checked = config.check().and_then(|()| config.check_data_dir());
         checked.map_err(|wrong| fail(&wrong.key, wrong.reason))?;

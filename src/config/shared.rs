@@ -80,6 +80,12 @@ impl SharedSettings {
         &self.0.cluster.name
     }
 
+    /// The cluster's `token`. Empty if it has none.
+    #[must_use]
+    pub fn token(&self) -> &str {
+        &self.0.cluster.token
+    }
+
     /// The defaults, for a cluster without a name.
     pub(super) fn defaults() -> serde_json::Result<SharedSettings> {
         let text = r#"{"cluster": {"name": ""}, "timeouts": {}, "limits": {}, "founders": []}"#;
@@ -144,6 +150,7 @@ impl SharedSettings {
             peers: PeersSection::default(),
             nodes,
             auto_shards,
+            is_dev: false,
             joined: Some(Box::new(Joined {
                 founders,
                 placement,

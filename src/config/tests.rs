@@ -267,5 +267,12 @@ fn shipped_files_are_valid_and_dev_toml_equals_the_dev_config() {
     let file = ConfigFile::load(&dir.join("new-node.toml"));
     assert!(matches!(file, Ok(ConfigFile::Node(_))), "{file:?}");
     let dev = Config::dev(3, 4, 7001, "./quorate-data".into()).expect("valid");
-    assert_eq!(Config::load(&dir.join("dev.toml")).expect("valid"), dev);
+    let shipped = Config::load(&dir.join("dev.toml")).expect("valid");
+    assert_eq!(
+        Config {
+            is_dev: true,
+            ..shipped
+        },
+        dev
+    );
 }

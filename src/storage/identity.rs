@@ -12,6 +12,9 @@ const FORMAT_VERSION: u32 = 2;
 pub(super) const NAME: &str = "identity";
 const KEY: &[u8] = NAME.as_bytes();
 
+/// The file that marks a data directory as a copy. It is not a record, so that an operator can delete it.
+pub const COPY_MARK: &str = "is-copy";
+
 /// What a data directory stores about its node and cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
@@ -41,6 +44,11 @@ pub enum IdentityError {
          the config; `quorate shards set` and `quorate replicas set` change a running cluster"
     )]
     Layout { found: String, wanted: String },
+    #[error(
+        "it is a copy: it was started while its node ran on another directory, and lacks what that node has acknowledged since. Use the \
+         original, or an empty directory. If the original is lost and this is the last copy of the data, delete the file {COPY_MARK} in it"
+    )]
+    Copy,
 }
 
 impl Identity {
@@ -114,6 +122,22 @@ impl Identity {
 }
 
 impl Store {
+    /// Keeps nodes from starting on this directory. Durable when this returns.
+    ///
+    /// # Errors
+    /// I/O errors.
+    pub fn mark_as_copy(&self) -> io::Result<()> {
+        self.disk.create(COPY_MARK, 0)
+    }
+
+    /// # Errors
+    /// [`IdentityError::Copy`] after [`Store::mark_as_copy`], and I/O errors.
+    pub fn refuse_copy(&self) -> Result<(), IdentityError> {
+        self.disk
+            .read(COPY_MARK)?
+            .map_or(Ok(()), |_| Err(IdentityError::Copy))
+    }
+
     pub(super) fn keep_identity(&self, encoded: &[u8]) -> io::Result<()> {
         self.copy(NAME, encoded)?;
         self.db.put(KEY, encoded)?;

@@ -9,6 +9,7 @@
 //!    watermark       number of the newest acknowledged journal frame
 //!    progress        how far each replica has applied its log, and on which entry the node has died
 //!    start-reserve   disk space reserved for a start on a full disk
+//!    is-copy         only in a directory that was started while its node ran on another one
 //!    snapshots/      one sled database per snapshot; the journal names each group's current one
 //!    damaged/        the files that the node has set aside last, if it has found them damaged
 //! ```
@@ -61,7 +62,7 @@ pub use directory::{ASIDE, Directory, IN_USE};
 pub use disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 pub use flusher::Flusher;
 pub use frame::Record;
-pub use identity::{Identity, IdentityError};
+pub use identity::{COPY_MARK, Identity, IdentityError};
 pub use journal::{Done, Journal, StartFlusher, Synced, Tell, flusher_thread};
 pub use lock::DirectoryLock;
 pub use mirror::{GroupLog, Stretch};

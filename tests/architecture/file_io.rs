@@ -16,7 +16,7 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     journal.read( journal.space() disk.space() .keep_start_reserve( .keep_state( snapshots.create( snapshots.tidy( claim.read( claim.verify( \
     snapshot::write( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
-    last_phase( keep_phase( last_seeds( keep_seeds( keep_inherited( .settle_in( open_or_begin_anew( \
+    last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
     check_records( check_watermark( open_snapshots( read_directory( intact_store(";
 
 /// Files in `src/`, with their functions that may wait, or `*` for all.

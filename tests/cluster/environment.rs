@@ -434,6 +434,81 @@ fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way(
 }
 
 #[test]
+fn a_copy_of_a_running_node_does_not_serve() {
+    let [first] = grown();
+    let mut copy = Node::new();
+    copy.set_secret();
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(first.dir.path().join("quorate-node"))
+        .arg(copy.dir.path())
+        .status();
+    assert!(copied.expect("cp can be run").success());
+    copy.start();
+    copy.ends_with(&format!("node 1 already runs at {}", first.peer()));
+    assert_eq!(first.get("a").as_deref(), Some("1"));
+}
+
+#[test]
+fn an_empty_first_node_creates_no_cluster_while_a_seed_is_silent() {
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let mut node = Node::new();
+    node.set("BOOTSTRAP", &node.peer());
+    node.set("JOIN", &silent.local_addr().expect("an address").to_string());
+    node.start();
+    eventually("it waits", READY, || {
+        node.said().contains("Waiting for it").then_some(())
+    });
+    assert!(!node.is("started"));
+    drop(silent);
+    ok(&mut node.client(), "SET k v");
+}
+
+#[test]
+fn a_node_is_not_started_without_its_data_in_another_working_directory() {
+    let (mut node, etc) = (Node::new(), tempfile::tempdir().expect("a directory can be made"));
+    let base = node.base.to_string();
+    let mut init = node.quorate(&["init", "--nodes", "1", "--base-port", &base]);
+    assert!(
+        init.current_dir(&etc)
+            .status()
+            .expect("quorate can be run")
+            .success()
+    );
+    node.variables.clear();
+    node.set("CONFIG", &etc.path().join("quorate.toml").display().to_string());
+    node.set("NODE", "1");
+    node.start();
+    ok(&mut node.client(), "SET k v");
+    node.stop();
+    let refused = node
+        .quorate(&["server"])
+        .current_dir(&etc)
+        .output()
+        .expect("quorate can be run");
+    let (said, first) = (
+        String::from_utf8_lossy(&refused.stderr),
+        node.dir.path().display().to_string(),
+    );
+    assert!(
+        refused.status.code() == Some(2) && said.contains(&first),
+        "{said}"
+    );
+
+    // A node with another token doesn't get into the cluster, not even into its map.
+    node.start();
+    let mut stranger = Node::new();
+    stranger.set("JOIN", &node.peer());
+    stranger.set("TOKEN", "another");
+    assert_eq!(node.get("k").as_deref(), Some("v"));
+    stranger.start();
+    eventually("it is refused", READY, || {
+        stranger.said().contains("another `token`").then_some(())
+    });
+    assert!(matches!(call(&mut node.client(), "QUORATE NODES"), Reply::Array(nodes) if nodes.len() == 1));
+}
+
+#[test]
 fn each_of_two_nodes_has_all_keys() {
     let [mut first, mut second] = grown();
     let has_all = |node: &Node| assert_eq!(call(&mut node.client(), "EXISTS a b c d e f g h"), Reply::Int(8));

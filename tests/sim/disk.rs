@@ -59,7 +59,7 @@ pub struct SnapshotFaults {
     pub undeletable: bool,
 }
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 struct File {
     synced: Vec<u8>,
     now: Vec<u8>,
@@ -126,6 +126,16 @@ impl SimDisk {
         state.databases.clear();
         state.open.clear();
         state.boots += 1;
+    }
+
+    /// Gives this disk what the other would have after a crash at this moment. Nothing may run on this one.
+    pub fn copy_from(&self, other: &SimDisk) {
+        {
+            let (mine, theirs) = (&mut *self.state.lock(), other.state.lock());
+            mine.files.clone_from(&theirs.files);
+            mine.databases.clone_from(&theirs.databases);
+        }
+        self.crash();
     }
 
     /// Swaps the contents of two disks. Nothing may run on either.

@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::disk::SimDisk;
 use crate::net::{PausedPeers, SimNetwork};
-use crate::process::Runs;
+use crate::process::{Program, Runs};
 use crate::profile::{Profile, Scenario};
 use crate::upgrading::FIRST_RELEASE;
 use crate::world::address;
@@ -29,6 +29,8 @@ pub const HUNG: u64 = u64::MAX;
 pub struct Host {
     pub ip: IpAddr,
     pub runs: Rc<Cell<Runs>>,
+    /// Runs instead, from the next start on.
+    pub program: Rc<RefCell<Option<Program>>>,
     /// Its node has ended because it was removed from the cluster.
     pub removed: Rc<Cell<bool>>,
     /// By how many releases its node is ahead from its next start on.
@@ -110,6 +112,7 @@ impl Host {
         Host {
             ip: address(node, 0).ip(),
             runs: Rc::new(Cell::new(runs)),
+            program: Rc::default(),
             removed: Rc::default(),
             release: Rc::new(Cell::new(if profile.upgrades { FIRST_RELEASE } else { 0 })),
             disk: SimDisk::new(node, seed),

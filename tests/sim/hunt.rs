@@ -61,6 +61,8 @@ fn first_seed_for(mutant: Mutant) -> u64 {
         "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
         "feed-splits-transaction"
         | "repair-without-peers"
+        | "empty-node-trusts-any-peer"
+        | "silence-taken-for-empty"
         | "sick-nodes-lead"
         | "sick-nodes-hold-leases"
         | "sick-nodes-stay-ready" => 1,
@@ -89,6 +91,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Emptied => &OF_EMPTIED,
         Hunt::Growing => &crate::OF_GROWTH,
         Hunt::Orchestrated => &crate::OF_ORCHESTRATORS,
+        Hunt::Neighbours => &crate::OF_NEIGHBOURS,
         Hunt::Moves => &OF_SHARDS,
         Hunt::Homes => &OF_SCRIPTS,
         Hunt::Pipelines => &crate::OF_PIPELINES,
@@ -164,6 +167,28 @@ fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
         }
     }
     assert!(missed.is_empty(), "not found within {seeds} seeds: {missed:?}");
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn the_simulation_finds_nodes_in_the_wrong_cluster() {
+    for (mutant, failure) in [
+        (Mutant::EmptyNodeTrustsAnyPeer, "a node is in a foreign cluster"),
+        (Mutant::AnyClaimFollowed, "a node is in a foreign cluster"),
+        (Mutant::SilenceTakenForEmpty, "a node is in a second cluster"),
+        (Mutant::FirstNodeListensBriefly, "a node is in a second cluster"),
+        (Mutant::CopyLinked, "a copy of a node"),
+        // The copy lacks acknowledged entries, which openraft may notice before the checker does.
+        (Mutant::CopyAnnounced, ""),
+    ] {
+        let found = hunt(mutant, 1);
+        println!("{}: {found:?}", mutant.name());
+        assert!(
+            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
+            "{}",
+            mutant.name()
+        );
+    }
 }
 
 /// Most seeds find each of them, and a search ends at the first.

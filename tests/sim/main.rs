@@ -48,6 +48,7 @@ mod locks;
 mod members;
 mod messages;
 mod moving;
+mod neighbours;
 mod net;
 mod observers;
 mod once;
@@ -131,6 +132,12 @@ const OF_ORCHESTRATORS: Runs = Runs {
     test: "an_orchestrator_that_trusts_the_probes_loses_nothing",
     seeds: 3,
     draw: Profile::draw_orchestrated,
+};
+/// These seeds have one and three founders, with and without a token.
+const OF_NEIGHBOURS: Runs = Runs {
+    test: "a_node_serves_only_its_own_cluster",
+    seeds: 4,
+    draw: Profile::draw_neighbours,
 };
 /// Runs in which the number of shards changes.
 const OF_SHARDS: Runs = Runs {
@@ -574,6 +581,22 @@ fn an_orchestrator_that_trusts_the_probes_loses_nothing() {
             "txns committed",
         ];
         check_rare(&OF_ORCHESTRATORS, (&all, seeds), &rare);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn a_node_serves_only_its_own_cluster() {
+    if let Some((all, seeds)) = run_all(&OF_NEIGHBOURS) {
+        let rare = [
+            "silent machines",
+            "majorities without volumes",
+            "second clusters",
+            "strangers claimed",
+            "copies refused",
+            "seeds outlived",
+        ];
+        check_rare(&OF_NEIGHBOURS, (&all, seeds), &rare);
     }
 }
 

@@ -1,5 +1,6 @@
 //! An orchestrator that knows nothing but the probes (P23). As soon as all nodes say that they have caught up, it restarts one, empties one,
-//! replaces one by a machine with another address, adds one, or has one removed. Beside it, clients run the usual workload.
+//! replaces one by a machine with another address, adds one, or has one removed. An emptied machine may be silent before and after its
+//! start (P27). Beside it, clients run the usual workload. `neighbours.rs` adds reused addresses, copies and a second cluster.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -68,7 +69,7 @@ async fn has_caught_up(host: usize) -> std::io::Result<bool> {
 
 impl World<'_> {
     /// Waits until each node has passed its probe, or has ended because it was removed.
-    fn wait_for_probes(&mut self) {
+    pub fn wait_for_probes(&mut self) {
         let (hosts, done) = (self.running().into_iter(), Rc::new(Cell::new(false)));
         let hosts: Vec<_> = hosts
             .map(|host| (host, Rc::clone(&self.hosts[host].removed)))
@@ -178,13 +179,25 @@ impl World<'_> {
                 if self.rng.random_bool(0.5) {
                     self.check_quorums(host);
                 }
+                let is_silent = self.rng.random_bool(0.5);
+                let others = || {
+                    running
+                        .iter()
+                        .copied()
+                        .filter(|other| is_silent && *other != host)
+                };
+                others().for_each(|other| self.hold(host, other));
                 self.empty_disk(host);
+                if is_silent {
+                    self.run_for(Duration::from_secs(2));
+                }
+                others().for_each(|other| self.release(host, other));
                 self.history.count("disks replaced");
             }
         }
     }
 
-    fn grow_to_three(&mut self) {
+    pub fn grow_to_three(&mut self) {
         self.wait_for_probes();
         for host in self.running().len()..REPLICAS {
             self.begin(host);

@@ -30,6 +30,13 @@ pub enum Runs {
     Nothing,
 }
 
+/// A node with a config of its own.
+#[derive(Clone)]
+pub enum Program {
+    Configured(Arc<Config>, u64),
+    Joins(Box<NodeFile>),
+}
+
 #[derive(Clone)]
 pub struct Process {
     /// The host's number. It is the id of its node if that is in the cluster's config file.
@@ -37,6 +44,7 @@ pub struct Process {
     /// How many hosts there are. Newcomers ask all others.
     pub hosts: u64,
     pub runs: Rc<Cell<Runs>>,
+    pub program: Rc<RefCell<Option<Program>>>,
     pub release: Rc<Cell<i32>>,
     pub config: Arc<Config>,
     pub env: Env,
@@ -54,10 +62,16 @@ impl Process {
     pub async fn run(self, ready: watch::Sender<bool>) {
         let host = self.host;
         run_release(self.release.get());
-        let why = match self.runs.get() {
-            Runs::Founder => self.serve(Arc::clone(&self.config), host, &ready).await,
-            Runs::Newcomer => Box::pin(self.join(&ready)).await,
-            Runs::Nothing => pending().await,
+        let program = self.program.borrow().clone();
+        let why = match (program, self.runs.get()) {
+            (Some(Program::Configured(config, node)), _) => self.serve(config, node, &ready).await,
+            (Some(Program::Joins(file)), _) => Box::pin(self.join(*file, &ready)).await,
+            (None, Runs::Founder) => self.serve(Arc::clone(&self.config), host, &ready).await,
+            (None, Runs::Newcomer) => {
+                let file = node_file(host, (1..=self.hosts).filter(|&other| other != host), "");
+                Box::pin(self.join(file, &ready)).await
+            }
+            (None, Runs::Nothing) => pending().await,
         };
         self.history.tell(|| format!("node {host} ends: {why}"));
         if why.contains("was removed from") {
@@ -78,8 +92,7 @@ impl Process {
     }
 
     /// Joins the cluster, or comes back to it, and runs the node. Does the same as `src/cli/member.rs`.
-    async fn join(&self, ready: &watch::Sender<bool>) -> String {
-        let file = self.file();
+    async fn join(&self, file: NodeFile, ready: &watch::Sender<bool>) -> String {
         let (joined, was_empty) = loop {
             let store = match (self.env.open_disk)().and_then(Store::open) {
                 Ok(store) => store,
@@ -104,21 +117,22 @@ impl Process {
         assert!(!is_retired, "the id {node} is used again, on host {host}");
         self.serve(Arc::new(joined.config(&file)), node, ready).await
     }
+}
 
-    /// The config file of a newcomer.
-    fn file(&self) -> NodeFile {
-        let at = |port| address(self.host, port);
-        let others = (1..=self.hosts).filter(|&host| host != self.host);
-        let seeds: Vec<String> = others
-            .map(|host| format!("\"{}\"", address(host, PEER_PORT)))
-            .collect();
-        let text = format!(
-            "[node]\nclient = \"{}\"\npeer = \"{}\"\nadmin = \"{}\"\ndata_dir = \"unused\"\njoin = [{}]\n",
-            at(CLIENT_PORT),
-            at(PEER_PORT),
-            at(ADMIN_PORT),
-            seeds.join(", ")
-        );
-        NodeFile::parse(&text, "node.toml").expect("a valid file")
-    }
+/// The config file of a node that joins, by the numbers of its host and of its seeds' hosts.
+pub fn node_file(host: u64, seeds: impl IntoIterator<Item = u64>, token: &str) -> NodeFile {
+    let seeds: Vec<String> = seeds
+        .into_iter()
+        .map(|seed| address(seed, PEER_PORT).to_string())
+        .collect();
+    let [client, peer, admin] = [CLIENT_PORT, PEER_PORT, ADMIN_PORT].map(|port| address(host, port));
+    let own = if token.is_empty() {
+        String::new()
+    } else {
+        format!("[cluster]\ntoken = {token:?}\n")
+    };
+    let text = format!(
+        "{own}[node]\nclient = \"{client}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\ndata_dir = \"unused\"\njoin = {seeds:?}\n"
+    );
+    NodeFile::parse(&text, "node.toml").expect("a valid file")
 }

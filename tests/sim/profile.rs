@@ -123,6 +123,8 @@ pub enum Scenario {
     Orchestrated,
     /// The first node creates a new cluster while the others are down.
     Claimed,
+    /// Machines go silent, volumes are copied, and a second cluster reuses an address (`neighbours.rs`).
+    Neighbours { token: bool },
     /// Nodes with a quorum of a shard are cut off from the first coordinator (`growing.rs`).
     UsersCutOff,
     /// A node is paused or cut off while the first password is set (`first_password.rs`).
@@ -426,7 +428,7 @@ pub fn config(profile: &Profile) -> Config {
     }
     if matches!(
         profile.scenario,
-        Scenario::Sick(_) | Scenario::Orchestrated | Scenario::Sharding
+        Scenario::Sick(_) | Scenario::Orchestrated | Scenario::Neighbours { .. } | Scenario::Sharding
     ) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
@@ -438,6 +440,16 @@ pub fn config(profile: &Profile) -> Config {
     if profile.scenario == Scenario::Sharding {
         config.timeouts.relieve_after_ms = 1500;
         config.nodes.iter_mut().for_each(|node| node.threads = 6);
+    }
+    if matches!(
+        profile.scenario,
+        Scenario::Orchestrated | Scenario::Neighbours { .. }
+    ) {
+        // Its nodes start as those of `quorate server` do.
+        config.is_dev = false;
+    }
+    if profile.scenario == (Scenario::Neighbours { token: true }) {
+        config.cluster.token = "first".into();
     }
     if profile.scenario == Scenario::Late {
         // Well below the time after which a silent link counts as broken.

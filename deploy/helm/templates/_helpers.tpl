@@ -52,8 +52,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- range untilStep 1 (add1 .Values.bootstrapNodes | int) 1 }}
 {{- $peers = append $peers (printf $peer .) }}
 {{- end }}
+{{- /* The token is not random, since `helm template` would change it at each run, and a reinstalled release keeps its volumes. */}}
 {{- $all := dict
   "bootstrap" (join "," $peers)
+  "token" (printf "%s/%s" .Release.Namespace .Release.Name)
   "announce_peer" (printf "$(POD).%s" $rest)
   "data_dir" "/var/lib/quorate/node-$(QUORATE_NODE)"
   "requirepass_file" "/run/secrets/quorate/password"

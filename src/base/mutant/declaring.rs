@@ -1,4 +1,15 @@
 //! The macro that turns the list of faults into [`Mutant`](super::Mutant) and its methods.
+//!
+//! A fault stands at the edge of a function, so that it doesn't obscure the correct code. It is an early return, or it overrides a small
+//! predicate:
+//!
+//! ```text
+//!  fn is_past(&self, deadline: Millis) -> bool {
+//!      !mutant::is(Mutant::LatePrepareAccepted) && self.time > deadline
+//!  }
+//! ```
+//!
+//! Its [`Hunt`](super::Hunt) names the tests that have to find it.
 
 macro_rules! mutants {
     ($($(#[doc = $what:literal])+ $variant:ident $name:literal $promise:literal $hunt:ident;)*) => {

@@ -39,6 +39,8 @@ pub enum Hunt {
     Steps,
     /// `tests/sim/orchestrator.rs`.
     Orchestrated,
+    /// `tests/sim/neighbours.rs`.
+    Neighbours,
     /// `tests/sim/sick.rs`.
     Sick,
     /// `tests/sim/skewed.rs`.

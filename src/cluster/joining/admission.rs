@@ -3,7 +3,7 @@
 use crate::rpc::messages::{Failure, PeerReply};
 use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::rpc::router::Router;
-use quorate_base::NodeId;
+use quorate_base::{Mutant, NodeId, mutant};
 use quorate_machine::map::{ClusterMap, MapChange, Member};
 use quorate_machine::{Body, Read, Request, Rules, Seen};
 use quorate_raft::Group;
@@ -59,7 +59,10 @@ async fn take_steps(
         let change = match step(&map, applicant, &running) {
             Step::Done(id) => return PeerReply::Admission(Admission::Admitted(id, map)),
             Step::Refuse(why) => return refused(why),
-            Step::Log(id, member) => entry_of(&map, id, member, grows),
+            Step::Log(id, member) => match runs_elsewhere(router, id, &member) {
+                Some(address) => return refused(NotAdmitted::Address(id, address)),
+                None => entry_of(&map, id, member, grows),
+            },
             Step::Renew(id, nonce) => MapChange::Emptied(id, nonce),
         };
         // If the change is refused, the next look at the map shows why.
@@ -71,6 +74,14 @@ async fn take_steps(
         }
     }
     PeerReply::Failed(Failure::Busy)
+}
+
+/// Where a node still runs that seems to have moved. Then the applicant is a copy, and the peers must not be sent to it.
+fn runs_elsewhere(router: &Router, id: NodeId, member: &Member) -> Option<String> {
+    let address = router
+        .running_at(id)
+        .filter(|_| !mutant::is(Mutant::CopyAnnounced));
+    address.filter(|address| !address.eq_ignore_ascii_case(&member.peer))
 }
 
 /// The change that puts a node into the map. If the cluster `grows`, its third node also raises the number of replicas to 3. That

@@ -1,45 +1,120 @@
-//! Lets a cluster that has grown from one node claim that node back.
+//! Lets a cluster call a member that has lost its data directory, and whose config names no node that could tell it where it belongs.
 //!
-//! The node's config names no other. So if it starts with an empty directory while the others are down, it can't know of them, and creates a
-//! new cluster. Whenever the others miss it, they therefore tell its address that it is theirs. `start/claimed.rs` has what follows.
+//! That happens to the first node of a cluster that has grown, and to a joined node whose seeds were removed. So whenever nodes miss such a
+//! member, they tell its address that it is theirs. Another cluster's node may run there by now, so a claim carries evidence, which the
+//! receiver checks against its config.
+//!
+//! | the receiver | what follows |
+//! |---|---|
+//! | waits for its seeds | it asks the sender too ([`Claimants`]) |
+//! | is about to create a cluster | it waits to be refilled instead (`host::Callers`) |
+//! | has created one while all others were down | it ends (`start/claimed.rs`) |
 
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::future::pending;
+use std::io;
 use std::sync::Arc;
 
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::newcomer::CALL_EVERY;
+use super::remembered::{keep_addresses, last_addresses, with_store};
 use crate::rpc::router::Router;
-use quorate_base::{NodeId, codec};
-use quorate_config::Config;
-use quorate_host::Network;
+use quorate_base::{Mutant, NodeId, codec, mutant};
+use quorate_config::{Config, NodeSection};
+use quorate_host::{Network, look_up};
 use quorate_machine::map::ClusterMap;
-use quorate_raft::ask_as_newcomer;
+use quorate_raft::{Affiliation, Links, address_hash, ask_as_newcomer, hear_newcomer};
+use quorate_storage::Store;
 
 /// A [`Request`](super::Request) begins with 0 or 1, so nodes of 0.2.0 refuse a claim as malformed.
 const MARK: u8 = 2;
+/// A joined node waits for a claim, so it gets only one in so many rounds. The first node doesn't wait for long.
+const ROUNDS_FOR_JOINED: u64 = 5;
+/// How many addresses of present and former members a node remembers.
+const ADDRESSES_MAX: usize = 512;
+/// How many connections a waiting node reads at a time, and how many senders it remembers.
+const CLAIMANTS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Claim {
     mark: u8,
-    cluster_id: u128,
-    pub(super) layout: String,
+    pub(super) cluster_id: u128,
+    layout: String,
     /// The peer addresses of the claimed node and of the sender, by the sender's map.
     address: String,
     pub sender: String,
+    /// Follows the other fields. `None` is the claim of 0.3.0, which refuses any other: to the only founder of a cluster without a token.
+    #[serde(skip)]
+    evidence: Option<Evidence>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Evidence {
+    claimed: NodeId,
+    sender: NodeId,
+    affiliation: Affiliation,
+    /// Hashes of the addresses that members have had, and of the sender's own seeds.
+    addresses: Vec<u64>,
 }
 
 impl Claim {
     pub(super) fn decode(message: &[u8]) -> Option<Claim> {
-        codec::decode(message)
-            .ok()
-            .filter(|claim: &Claim| claim.mark == MARK)
+        let (mut claim, used) = codec::decode_prefix::<Claim>(message).ok()?;
+        if used < message.len() {
+            claim.evidence = Some(codec::decode_first(&message[used..]).ok()?);
+        }
+        Some(claim).filter(|claim| claim.mark == MARK)
+    }
+
+    fn encode(&self) -> Option<Vec<u8>> {
+        let encoded = match &self.evidence {
+            Some(evidence) => codec::encode(&(self, evidence)),
+            None => codec::encode(self),
+        };
+        encoded.ok()
+    }
+
+    /// Whether the claim is for this node of a cluster's config file, and comes from the cluster that the file describes.
+    pub(super) fn is_for_founder(&self, config: &Config, me: NodeId, mine: &Affiliation) -> bool {
+        let has_layout = config.layout() == self.layout || config.adapted_to(&self.layout).is_some();
+        let is_ours = |evidence: &Evidence| {
+            evidence.claimed == me
+                && mine
+                    .recognise(&evidence.affiliation, evidence.sender, Some(me))
+                    .is_ok()
+        };
+        has_layout && self.evidence.as_ref().map_or(mine.token.is_empty(), is_ours)
+    }
+
+    /// Whether the claim comes from the cluster that a node with this token and these seeds is to join.
+    fn is_for_joining(&self, token: &str, seeds: &[String]) -> bool {
+        let Some(Evidence {
+            affiliation,
+            addresses,
+            ..
+        }) = &self.evidence
+        else {
+            return false;
+        };
+        if mutant::is(Mutant::AnyClaimFollowed) {
+            return true;
+        }
+        if !token.is_empty() {
+            return affiliation.token == token;
+        }
+        let known: BTreeSet<u64> = affiliation.addresses().chain(addresses.iter().copied()).collect();
+        seeds.iter().any(|seed| known.contains(&address_hash(seed)))
     }
 
     /// Whether the cluster with this map has taken the place of the claimed node. One that has ever had a second node was made on purpose,
     /// for example by `quorate recover`.
-    pub(super) fn concerns(&self, cluster_id: u128, layout: &str, map: &ClusterMap) -> bool {
+    pub(super) fn concerns(&self, cluster_id: u128, map: &ClusterMap) -> bool {
         self.cluster_id != cluster_id
-            && self.layout == layout
             && map.removed.is_empty()
             && map.nodes.len() == 1
             && map
@@ -49,32 +124,162 @@ impl Claim {
     }
 }
 
-/// Claims the cluster's only founder whenever there is no link to it. Ends if there is no such other node.
-pub(crate) async fn keep_claiming(
-    network: Arc<dyn Network>,
-    config: Arc<Config>,
-    cluster_id: u128,
-    router: Router,
-) {
-    let Some(founder) = config.shared().only_founder().filter(|&id| id != router.me()) else {
-        return;
-    };
-    let address_of = |id: NodeId| Some(router.map().get().nodes.get(&id)?.peer.clone());
-    while let Some((address, sender)) = address_of(founder).zip(address_of(router.me())) {
-        if !router.linked().contains(&founder) {
-            let claim = Claim {
-                mark: MARK,
-                cluster_id,
-                layout: config.layout(),
-                address,
-                sender,
-            };
-            if let Ok(message) = codec::encode(&claim) {
+/// The nodes that have claimed an empty node while it waits for its seeds.
+pub(super) struct Claimants<'a> {
+    me: &'a NodeSection,
+    token: &'a str,
+    seeds: &'a [String],
+    senders: Mutex<Vec<String>>,
+}
+
+impl<'a> Claimants<'a> {
+    pub(super) fn new(me: &'a NodeSection, token: &'a str, seeds: &'a [String]) -> Claimants<'a> {
+        let senders = Mutex::default();
+        Claimants {
+            me,
+            token,
+            seeds,
+            senders,
+        }
+    }
+
+    /// The addresses to ask.
+    pub(super) fn and_seeds(&self) -> Vec<String> {
+        [&self.senders.lock()[..], self.seeds].concat()
+    }
+
+    /// Listens at the node's peer port until `asking` has ended.
+    pub(super) async fn listen_during<T>(&self, network: &dyn Network, asking: impl Future<Output = T>) -> T {
+        let listening = async {
+            let Err(e) = self.listen(network).await;
+            // The seeds may still answer. Then the start of the node says what is wrong with the port.
+            tracing::debug!("cannot listen for the cluster's calls: {e}");
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            never = listening => never,
+            result = asking => result,
+        }
+    }
+
+    async fn listen(&self, network: &dyn Network) -> io::Result<Infallible> {
+        let mut addresses = self.me.addresses().into_iter();
+        let (_, address) = addresses
+            .find(|(key, _)| *key == "peer")
+            .ok_or(io::ErrorKind::NotFound)?;
+        let listener = network.bind(look_up(&address).await?[0]).await?;
+        let mut calls = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                biased;
+                Some(heard) = calls.next() => {
+                    // Peers dial this port too, in vain so far.
+                    if let Some(claim) = Result::<bytes::Bytes, io::Error>::ok(heard).and_then(|message| Claim::decode(&message)) {
+                        self.note(claim);
+                    }
+                }
+                accepted = listener.accept(), if calls.len() < CLAIMANTS_MAX => calls.push(hear_newcomer(accepted?.0)),
+            }
+        }
+    }
+
+    fn note(&self, claim: Claim) {
+        let mut senders = self.senders.lock();
+        if claim.address.eq_ignore_ascii_case(&self.me.peer_address())
+            && claim.is_for_joining(self.token, self.seeds)
+            && !senders.contains(&claim.sender)
+            && senders.len() < CLAIMANTS_MAX
+        {
+            senders.push(claim.sender);
+        }
+    }
+}
+
+/// Sends this node's claims.
+pub(crate) struct Claiming {
+    pub network: Arc<dyn Network>,
+    pub config: Arc<Config>,
+    pub cluster_id: u128,
+    pub router: Router,
+    pub links: Links,
+    pub store: Store,
+}
+
+impl Claiming {
+    /// Runs as long as the node.
+    pub(crate) async fn run(self) {
+        let mut addresses = with_store(&self.store, last_addresses).await.unwrap_or_else(|e| {
+            tracing::warn!("cannot read the addresses of former members: {e}");
+            Vec::new()
+        });
+        let (me, founders) = (self.router.me(), self.config.founders());
+        // Only the founder with the lowest id creates a cluster, and it waits for the other founders by itself.
+        let creator = founders.iter().min().filter(|_| !founders.contains(&me));
+        for round in 0_u64.. {
+            let (map, linked) = (self.router.map().get(), self.router.linked());
+            for (node, member) in map
+                .nodes
+                .iter()
+                .filter(|(node, _)| **node != me && !linked.contains(node))
+            {
+                if creator == Some(node) || member.nonce != 0 && round.is_multiple_of(ROUNDS_FOR_JOINED) {
+                    self.claim(*node, &map, &addresses);
+                }
+            }
+            self.remember(&map, &mut addresses);
+            tokio::time::sleep(2 * CALL_EVERY).await;
+        }
+    }
+
+    /// Doesn't wait for the call. A silent machine leaves it unanswered for seconds, and may have returned long before.
+    fn claim(&self, node: NodeId, map: &ClusterMap, addresses: &[u64]) {
+        let me = self.router.me();
+        let (Some(claimed), Some(sender)) = (map.nodes.get(&node), map.nodes.get(&me)) else {
+            return;
+        };
+        let needs_evidence = !self.config.cluster.token.is_empty() || self.config.founders() != [node];
+        let claim = Claim {
+            mark: MARK,
+            cluster_id: self.cluster_id,
+            layout: self.config.layout(),
+            address: claimed.peer.clone(),
+            sender: sender.peer.clone(),
+            evidence: needs_evidence.then(|| Evidence {
+                claimed: node,
+                sender: me,
+                affiliation: self.links.affiliation(),
+                addresses: addresses.to_vec(),
+            }),
+        };
+        let network = Arc::clone(&self.network);
+        quorate_host::spawn(async move {
+            if let Some(message) = claim.encode() {
                 // Usually the node is just down, and a claim has no answer.
                 drop(ask_as_newcomer(network.as_ref(), &claim.address, &message).await);
             }
+        });
+    }
+
+    /// Keeps the members' addresses, since the map forgets those of removed nodes, and any of them may be the seed of a joined one.
+    fn remember(&self, map: &ClusterMap, addresses: &mut Vec<u64>) {
+        let all = map.nodes.values().map(|member| address_hash(&member.peer));
+        let new: Vec<u64> = all
+            .take(ADDRESSES_MAX)
+            .filter(|hash| !addresses.contains(hash))
+            .collect();
+        if new.is_empty() || map.nodes.values().all(|member| member.nonce == 0) {
+            return;
         }
-        tokio::time::sleep(2 * CALL_EVERY).await;
+        addresses.extend(new);
+        addresses.drain(..addresses.len().saturating_sub(ADDRESSES_MAX));
+        let (store, addresses) = (self.store.clone(), addresses.clone());
+        // A stalled disk must not hold up the claims.
+        quorate_host::spawn(async move {
+            if let Err(e) = with_store(&store, move |store| keep_addresses(store, &addresses)).await {
+                tracing::warn!("cannot persist the members' addresses: {e}");
+            }
+        });
     }
 }
 
@@ -83,9 +288,11 @@ mod tests {
     use super::*;
     use quorate_machine::map::Member;
 
+    const OF_WIRE_19: &[u8] = b"\x02\x07\x01L\x03a:1\x03b:1";
+
     #[test]
     fn only_a_node_that_has_always_been_alone_at_the_claimed_address_gives_way() {
-        let claim = Claim::decode(b"\x02\x07\x01L\x03a:1\x03b:1").expect("the bytes of wire version 19");
+        let claim = Claim::decode(OF_WIRE_19).expect("the bytes of wire version 19");
         let at = |peers: &[&str]| {
             let members = peers.iter().map(|&peer| Member {
                 peer: peer.into(),
@@ -96,8 +303,8 @@ mod tests {
                 ..ClusterMap::default()
             }
         };
-        assert!(claim.concerns(8, "L", &at(&["a:1"])));
-        assert!(!claim.concerns(7, "L", &at(&["a:1"])) && !claim.concerns(8, "M", &at(&["a:1"])));
+        assert!(claim.concerns(8, &at(&["a:1"])));
+        assert!(!claim.concerns(7, &at(&["a:1"])));
         for map in [
             at(&["c:1"]),
             at(&["a:1", "b:1"]),
@@ -106,7 +313,18 @@ mod tests {
                 ..at(&["a:1"])
             },
         ] {
-            assert!(!claim.concerns(8, "L", &map), "{map:?}");
+            assert!(!claim.concerns(8, &map), "{map:?}");
         }
+    }
+
+    #[test]
+    fn a_joining_node_follows_a_claim_with_its_token_or_else_its_seed() {
+        let bytes = [OF_WIRE_19, b"\x04\x02\x01t\0\0\x01\x09"].concat();
+        let mut claim = Claim::decode(&bytes).expect("the bytes of wire version 20");
+        assert_eq!(claim.encode(), Some(bytes));
+        let seeds = ["gone:1".to_owned()];
+        assert!(claim.is_for_joining("t", &seeds) && !claim.is_for_joining("", &seeds));
+        claim.evidence.as_mut().expect("it has some").addresses = vec![address_hash("gone:1")];
+        assert!(claim.is_for_joining("", &seeds) && !claim.is_for_joining("u", &seeds));
     }
 }

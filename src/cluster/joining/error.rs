@@ -53,6 +53,15 @@ pub enum JoinError {
          node: `quorate init node`"
     )]
     Taken { node: NodeId },
+    #[error(
+        "node {node} already runs at {address}, so this data directory is a copy of that node's. Never start a node twice. To add a node, \
+         start one with an empty directory: `quorate init node`"
+    )]
+    Running { node: NodeId, address: String },
+    #[error(
+        "{address} belongs to a cluster with another `token` than this node's config has. Correct `token`, or join a node of that cluster"
+    )]
+    Token { address: String },
     #[error("{address} refuses this node: {why}")]
     Refused { address: String, why: String },
     #[error("cannot use the data directory: {0}")]

@@ -19,7 +19,7 @@ use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_config::Config;
 use quorate_machine::map::{ClusterMap, Member};
-use quorate_raft::{Admit, Links};
+use quorate_raft::{Admit, Affiliation, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,36 +27,52 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// Most nodes that [`Callers`] takes note of.
 const CALLERS_MAX: usize = 100;
 
-/// The nodes that have joined later, and have announced themselves to a starting node that has seen no map. Its config file doesn't name
-/// them. Without a link to them, nodes of that file which have all lost their data would begin a new, empty cluster.
+/// The nodes that have joined later, and have called a starting node that has seen no map. Its config file doesn't name them. Without a
+/// link to them, nodes of that file which have all lost their data would begin a new, empty cluster.
 #[derive(Clone, Default)]
-pub(crate) struct Callers(Arc<Mutex<BTreeMap<NodeId, (u128, Member)>>>);
+pub(crate) struct Callers(Arc<Mutex<Calls>>);
+
+#[derive(Default)]
+struct Calls {
+    /// The nodes that have announced themselves, with the ids of their clusters.
+    members: BTreeMap<NodeId, (u128, Member)>,
+    /// The last claim on this node, and when it came.
+    claim: Option<(Claim, Instant)>,
+}
 
 impl Callers {
     /// Links with such nodes from now on, until [`answers`] takes over. `last` is the map with which this node starts.
     #[must_use]
-    pub(crate) fn listen(links: &Links, last: &ClusterMap) -> Callers {
+    pub(crate) fn listen(links: &Links, last: &ClusterMap, config: &Arc<Config>, me: NodeId) -> Callers {
         let callers = Callers::default();
         if last.epoch > 0 {
             return callers;
         }
         let (all, dialling, founders) = (callers.clone(), links.clone(), last.nodes.clone());
+        let config = Arc::clone(config);
         links.admit_newcomers(Arc::new(move |request: Bytes| {
-            let mut all = all.0.lock();
-            if let Ok(Request {
+            let mut calls = all.0.lock();
+            let claimant = calls.claim.as_ref().map(|(claim, _)| claim.cluster_id);
+            if let Some(claim) = Claim::decode(&request) {
+                if claim.is_for_founder(&config, me, &dialling.affiliation()) {
+                    dialling.trust(claim.cluster_id);
+                    calls.claim = Some((claim, Instant::now()));
+                }
+            } else if let Ok(Request {
                 home: Some((cluster_id, node)),
                 member,
                 ..
-            }) = codec::decode(&request)
+            }) = Request::decode(&request)
                 && member.nonce != 0
                 && !founders.contains_key(&node)
-                && all.len() < CALLERS_MAX
+                // Nodes announce themselves at the addresses of all members. Only a claim tells a lone node that it is meant as the founder.
+                && (founders.len() > 1 || claimant == Some(cluster_id))
+                && calls.members.len() < CALLERS_MAX
                 && section_of(node, &member).is_ok()
             {
-                all.insert(node, (cluster_id, member));
-                let members = founders
-                    .iter()
-                    .chain(all.iter().map(|(node, (_, member))| (node, member)));
+                calls.members.insert(node, (cluster_id, member));
+                let called = calls.members.iter().map(|(node, (_, member))| (node, member));
+                let members = founders.iter().chain(called);
                 dialling.set_peers(
                     members
                         .map(|(node, member)| (*node, member.peer.clone()))
@@ -69,12 +85,21 @@ impl Callers {
     }
 
     pub(crate) fn has_any(&self) -> bool {
-        !self.0.lock().is_empty()
+        !self.0.lock().members.is_empty()
+    }
+
+    /// When this node was last claimed, and from which address.
+    pub(crate) fn last_claim(&self) -> Option<(Instant, String)> {
+        let calls = self.0.lock();
+        calls
+            .claim
+            .as_ref()
+            .map(|(claim, at)| (*at, claim.sender.clone()))
     }
 
     /// Adds those of this cluster to a map, so that they are asked for the newest one.
     pub(crate) fn add_to(&self, map: &mut ClusterMap, cluster_id: u128) {
-        let all = self.0.lock().clone().into_iter();
+        let all = self.0.lock().members.clone().into_iter();
         let ours = all.filter(|(_, (id, _))| *id == cluster_id);
         map.nodes.extend(ours.map(|(node, (_, member))| (node, member)));
     }
@@ -85,14 +110,14 @@ pub(crate) fn answers(
     config: Arc<Config>,
     cluster_id: u128,
     router: Router,
+    affiliation: Affiliation,
     claims: mpsc::Sender<Claim>,
 ) -> Admit {
     Arc::new(move |request: Bytes| {
         if let Some(claim) = Claim::decode(&request) {
-            let layout = config
-                .adapted_to(&claim.layout)
-                .map_or_else(|| config.layout(), |earlier| earlier.layout());
-            if claim.concerns(cluster_id, &layout, &router.map().get()) {
+            if claim.concerns(cluster_id, &router.map().get())
+                && claim.is_for_founder(&config, router.me(), &affiliation)
+            {
                 // One is enough.
                 drop(claims.try_send(claim));
             }
@@ -114,10 +139,13 @@ pub(crate) fn answers(
 }
 
 async fn answer(request: &[u8], config: &Config, cluster_id: u128, router: &Router) -> Answer {
-    let request: Request = match codec::decode(request) {
+    let request = match Request::decode(request) {
         Ok(request) => request,
         Err(e) => return Answer::Refused(NotAdmitted::Unusable(e.to_string())),
     };
+    if !request.token.is_empty() && request.token != config.cluster.token {
+        return Answer::Refused(NotAdmitted::Token);
+    }
     if let Some(why) = objection(&request, &config.cluster.name, cluster_id) {
         return Answer::Refused(why);
     }
@@ -203,6 +231,7 @@ mod tests {
             name: name.map(String::from),
             home,
             member: at(peer),
+            token: String::new(),
         };
         let object = |request| objection(&request, "shop", 9);
         assert_eq!(object(request(None, None, "db4:3")), None);

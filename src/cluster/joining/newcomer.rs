@@ -4,15 +4,16 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::claims::Claimants;
 use super::error::JoinError;
 use super::remembered::{Joined, keep_seeds, known_nonce, last_seeds, member_of, nonce, remembered};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::payloads::NotAdmitted;
-use quorate_base::{NodeId, codec};
+use quorate_base::{Mutant, NodeId, codec, mutant};
 use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
-use quorate_host::Network;
+use quorate_host::{Network, look_up};
 use quorate_machine::map::{ClusterMap, Member};
-use quorate_raft::{Unanswered, ask_as_newcomer};
+use quorate_raft::{Links, Unanswered, ask_as_newcomer};
 use quorate_storage::{Identity, Store};
 
 /// How long a new node looks for one that answers. The cluster may be starting, too.
@@ -48,6 +49,7 @@ async fn join_within(
     seeds: &[String],
     timeout: Duration,
 ) -> Result<Joined, JoinError> {
+    store.refuse_copy()?;
     let identity = Identity::find(store)?;
     if identity.is_none() && store.has_journal()? {
         return Err(JoinError::NoIdentity);
@@ -65,6 +67,11 @@ async fn join_within(
             nonce,
             ..member_of(&own.section)
         },
+        token: if home.is_none() {
+            own.changes.token().into()
+        } else {
+            String::new()
+        },
     };
     if let Some(known) = remembered(store) {
         return come_back(store, network, known, &request, own, seeds).await;
@@ -72,7 +79,9 @@ async fn join_within(
     if seeds.is_empty() {
         return Err(JoinError::NoSeed);
     }
-    let (joined, was_emptied) = ask_until(network, seeds, &request, Instant::now() + timeout).await?;
+    let claimants = Claimants::new(&own.section, &request.token, seeds);
+    let asking = ask_until(network, &claimants, &request, Instant::now() + timeout);
+    let (joined, was_emptied) = claimants.listen_during(network, asking).await?;
     let (name, node) = (joined.settings.name(), joined.node);
     tracing::info!(
         refilling = was_emptied,
@@ -135,8 +144,8 @@ fn may_have_begun_anew(known: &Joined, earlier_seeds: &[String], address: &Strin
     founder.is_some_and(|founder| founder.peer == *address || earlier_seeds.contains(address))
 }
 
-/// Asks `seeds` once whether the cluster in `config` exists already, if this node's data directory is empty. If so, the node will be
-/// refilled when it starts, and creates no cluster. The store has to be closed before that.
+/// Asks `seeds` whether the cluster in `config` exists already, if this node's data directory is empty. If so, the node will be refilled
+/// when it starts, and creates no cluster. Waits as long as a seed is silent. The store has to be closed before the start.
 ///
 /// # Errors
 /// A seed has refused the node, or the directory is unusable. After [`JoinError::Removed`], the directory is fit for [`join`].
@@ -163,28 +172,65 @@ pub async fn look_for_cluster(
     {
         return Err(error);
     }
-    match ask_all(network, seeds, &request).await {
-        Ok(joined) => Ok(joined.settle_in(store, true)?),
-        Err(JoinError::Nobody(why)) => {
-            tracing::debug!("no running cluster found: {}", why.join("; "));
-            Ok(())
+    if seeds.is_empty() {
+        return Ok(());
+    }
+    let claimants = Claimants::new(me, &request.token, seeds);
+    let found = claimants.listen_during(network, find_cluster(network, &claimants, &request));
+    found
+        .await?
+        .map_or(Ok(()), |joined| Ok(joined.settle_in(store, true)?))
+}
+
+/// Asks the seeds until one is a member of the cluster, or none can be. A seed that is silent may have all the data.
+async fn find_cluster(
+    network: &dyn Network,
+    claimants: &Claimants<'_>,
+    request: &Request,
+) -> Result<Option<Joined>, JoinError> {
+    let mut told = false;
+    loop {
+        let (mut silent, mut refused) = (Vec::new(), None);
+        for seed in claimants.and_seeds() {
+            let answer = send(network, &seed, request).await;
+            let is_away = matches!(answer, Err(Unanswered::Away(_)));
+            match understand(answer, &seed, request) {
+                Ok(joined) => return Ok(Some(joined)),
+                // A resolver may need longer than a call to find that a name doesn't exist.
+                Err(JoinError::Nobody(_)) if is_away || look_up(&seed).await.is_err() => {}
+                Err(JoinError::Nobody(why)) => silent.extend(why),
+                Err(error) if error.is_final() => return Err(error),
+                Err(error) => refused = refused.or(Some(error)),
+            }
         }
-        Err(error) => Err(error),
+        if silent.is_empty() || mutant::is(Mutant::SilenceTakenForEmpty) {
+            return refused.map_or(Ok(None), Err);
+        }
+        if !std::mem::replace(&mut told, true) {
+            tracing::warn!(
+                "the data directory is empty, and a node that may have this cluster's data doesn't answer: {}. Waiting for it. To create a \
+                 new cluster instead, take it out of --join",
+                silent.join("; ")
+            );
+        }
+        tokio::time::sleep(PAUSE).await;
     }
 }
 
 /// Asks the seeds until one of them has an answer. Also returns whether the node has got the id of a member that had its address.
 async fn ask_until(
     network: &dyn Network,
-    seeds: &[String],
+    claimants: &Claimants<'_>,
     request: &Request,
     limit: Instant,
 ) -> Result<(Joined, bool), JoinError> {
     let mut told = false;
     loop {
+        let seeds = &claimants.and_seeds();
         let error = match ask_all(network, seeds, request).await {
             Ok(joined) => return Ok((joined, false)),
-            Err(error @ JoinError::Nobody(_)) => error,
+            // Another cluster may have the address of a seed by now.
+            Err(error @ (JoinError::Nobody(_) | JoinError::Token { .. })) => error,
             Err(error @ JoinError::Address { node, .. }) if request.home.is_none() => {
                 let home = Some((UNKNOWN, node));
                 let request = Request {
@@ -260,8 +306,9 @@ async fn inherit(
 ///
 /// # Errors
 /// [`JoinError::Removed`], [`JoinError::Taken`]: the node has to end.
-pub async fn announce(
+pub(crate) async fn announce(
     network: &dyn Network,
+    links: &Links,
     home: (u128, NodeId),
     member: &Member,
     peers: &[String],
@@ -270,11 +317,13 @@ pub async fn announce(
         name: None,
         home: Some(home),
         member: member.clone(),
+        token: String::new(),
     };
     loop {
         match ask_all(network, peers, &request).await {
             Ok(joined) => return Ok(joined.map),
             Err(error) if error.is_final() => return Err(error),
+            Err(JoinError::Running { .. }) => links.note_other_process(),
             Err(error) => tracing::debug!("cannot announce this node's addresses yet: {error}"),
         }
         tokio::time::sleep(if member.nonce == 0 { PAUSE } else { CALL_EVERY }).await;
@@ -304,6 +353,7 @@ fn as_configured(config: &Config, me: &NodeSection) -> Request {
         name: Some(config.cluster.name.clone()),
         home: Some((UNKNOWN, me.id)),
         member: member_of(me),
+        token: config.cluster.token.clone(),
     }
 }
 
@@ -329,7 +379,9 @@ async fn ask_all(network: &dyn Network, nodes: &[String], request: &Request) -> 
     for address in nodes {
         match ask(network, address, request).await {
             Ok(joined) => return Ok(joined),
-            Err(error) if error.is_final() => return Err(error),
+            Err(error) if error.is_final() || matches!(error, JoinError::Running { .. }) => {
+                return Err(error);
+            }
             Err(JoinError::Nobody(why)) => away.extend(why),
             Err(error) => refused = refused.or(Some(error)),
         }
@@ -338,13 +390,29 @@ async fn ask_all(network: &dyn Network, nodes: &[String], request: &Request) -> 
 }
 
 async fn ask(network: &dyn Network, address: &str, request: &Request) -> Result<Joined, JoinError> {
+    understand(send(network, address, request).await, address, request)
+}
+
+async fn send(network: &dyn Network, address: &str, request: &Request) -> Result<bytes::Bytes, Unanswered> {
+    let request = request.encode().map_err(std::io::Error::other)?;
+    ask_as_newcomer(network, address, &request).await
+}
+
+fn understand(
+    answer: Result<bytes::Bytes, Unanswered>,
+    address: &str,
+    request: &Request,
+) -> Result<Joined, JoinError> {
     let at = || address.to_owned();
     let away = |why: &str| JoinError::Nobody(vec![format!("{address}: {why}")]);
     let refused = |why: String| JoinError::Refused { address: at(), why };
-    let request = codec::encode(request).map_err(|e| refused(e.to_string()))?;
-    let answer = ask_as_newcomer(network, address, &request).await;
+    let is_me = |node| {
+        request
+            .home
+            .is_some_and(|home| home.0 != UNKNOWN && home.1 == node)
+    };
     let answer = answer.map_err(|error| match error {
-        Unanswered::Away(why) => away(&why),
+        Unanswered::Away(why) | Unanswered::Silent(why) => away(&why),
         Unanswered::WrongPort(whom) => JoinError::WrongPort { address: at(), whom },
         Unanswered::Unproven(wanted) => refused(wanted.into()),
         Unanswered::Version(_) => JoinError::Version {
@@ -358,8 +426,13 @@ async fn ask(network: &dyn Network, address: &str, request: &Request) -> Result<
             NotAdmitted::Name(name) => JoinError::Name { address: at(), name },
             NotAdmitted::Foreign => JoinError::Foreign { address: at() },
             NotAdmitted::Removed(node, at) => JoinError::Removed { node, at },
+            NotAdmitted::Address(node, address) if is_me(node) => JoinError::Running { node, address },
             NotAdmitted::Address(node, address) => JoinError::Address { address, node },
             NotAdmitted::Taken(node) => JoinError::Taken { node },
+            NotAdmitted::Token => JoinError::Token { address: at() },
+            NotAdmitted::Unusable(why) if !request.token.is_empty() => refused(format!(
+                "{why}. A node of 0.3.0 refuses every empty node that has a `token`"
+            )),
             NotAdmitted::Unusable(why) => refused(why),
             NotAdmitted::Later(why) => away(&why),
         }),
@@ -379,7 +452,7 @@ mod tests {
     use super::*;
     use crate::joining::remembered::tests::{joined, own};
     use quorate_host::{Listener, Tcp};
-    use quorate_raft::{LinkOptions, Links};
+    use quorate_raft::LinkOptions;
     use quorate_storage::open_store;
 
     /// A node that answers newcomers with the next of these answers, and its address.
@@ -407,7 +480,10 @@ mod tests {
     }
 
     async fn try_to_join(store: &Store, seeds: &[String]) -> Result<Joined, JoinError> {
-        join_within(store, &Tcp, &own(), seeds, Duration::ZERO).await
+        let mut own = own();
+        // It listens there while it asks.
+        own.section.peer.set_port(0);
+        join_within(store, &Tcp, &own, seeds, Duration::ZERO).await
     }
 
     #[tokio::test]
@@ -465,6 +541,7 @@ mod tests {
             name: None,
             home: Some((UNKNOWN, 4)),
             member: Member::default(),
+            token: String::new(),
         };
         let barred = until_barred(&Tcp, &[peer], &request, Duration::ZERO).await;
         assert!(matches!(barred, JoinError::Taken { node: 4 }), "{barred}");

@@ -11,7 +11,7 @@ use quorate_host::{blocking, random_u64};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::settings::StoredSettings;
 use quorate_machine::users::Users;
-use quorate_raft::Refills;
+use quorate_raft::{Refills, address_hash};
 use quorate_storage::{Identity, Store};
 
 /// Names of the records.
@@ -19,6 +19,7 @@ const SETTINGS: &str = "settings";
 const MAP: &str = "map";
 const NONCE: &str = "nonce";
 const SEEDS: &str = "seeds";
+const ADDRESSES: &str = "addresses";
 const PHASE: &str = "phase";
 const REFILLS: &str = "refills";
 const USERS: &str = "users";
@@ -166,6 +167,22 @@ pub(super) fn last_seeds(store: &Store) -> io::Result<Vec<String>> {
 
 pub(super) fn keep_seeds(store: &Store, seeds: &[String]) -> io::Result<()> {
     write(store, SEEDS, &seeds)
+}
+
+/// Hashes of the peer addresses that the node has known as its cluster's, the newest last.
+pub(super) fn last_addresses(store: &Store) -> io::Result<Vec<u64>> {
+    let mut addresses: Vec<u64> = read(store, ADDRESSES)?.unwrap_or_default();
+    // Other nodes may have the same seeds, which may be spelled otherwise than in the map, or were removed under 0.3.0.
+    for seed in last_seeds(store)?.iter().map(|seed| address_hash(seed)) {
+        if !addresses.contains(&seed) {
+            addresses.push(seed);
+        }
+    }
+    Ok(addresses)
+}
+
+pub(super) fn keep_addresses(store: &Store, addresses: &[u64]) -> io::Result<()> {
+    write(store, ADDRESSES, &addresses)
 }
 
 /// Keeps the settings that the node inherits. Returns whether they have changed.

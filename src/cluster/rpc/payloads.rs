@@ -238,6 +238,8 @@ pub enum NotAdmitted {
     Later(String),
     /// The node with this id has joined with another number.
     Taken(NodeId),
+    /// The node wants a cluster with another token. Only for requests that have one, since wire version 20.
+    Token,
 }
 
 /// Used memory and its limit.

@@ -30,6 +30,11 @@ impl Router {
         linked.into_iter().filter(stands).collect()
     }
 
+    /// See [`Links::running_at`](quorate_raft::Links::running_at).
+    pub(crate) fn running_at(&self, node: NodeId) -> Option<String> {
+        self.inner.links.running_at(node)
+    }
+
     /// Peers that are not linked, and why.
     pub fn missing(&self) -> Vec<Missing> {
         self.inner.links.missing()

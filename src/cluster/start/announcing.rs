@@ -32,6 +32,7 @@ pub(crate) type Answer = Shared<BoxFuture<'static, Result<ClusterMap, String>>>;
 #[derive(Clone)]
 pub(crate) struct Announcing {
     network: Arc<dyn Network>,
+    links: Links,
     /// The cluster and this node.
     home: (u128, NodeId),
     member: Member,
@@ -44,6 +45,7 @@ impl Announcing {
     /// The config doesn't have the node, or the store can't be read.
     pub(crate) async fn new(
         network: Arc<dyn Network>,
+        links: &Links,
         config: &Config,
         store: &Store,
         identity: &Identity,
@@ -55,6 +57,7 @@ impl Announcing {
         let others = config.nodes.iter().filter(|node| node.id != identity.node_id);
         Ok(Announcing {
             network,
+            links: links.clone(),
             configured: others.map(NodeSection::peer_address).collect(),
             home: (identity.cluster_id, identity.node_id),
             member: Member {
@@ -78,7 +81,7 @@ impl Announcing {
             if peers.is_empty() {
                 return pending().await;
             }
-            let announced = announce(me.network.as_ref(), me.home, &me.member, &peers).await;
+            let announced = announce(me.network.as_ref(), &me.links, me.home, &me.member, &peers).await;
             announced.map_err(|refused| refused.to_string())
         };
         let answer = asking.boxed().shared();
@@ -112,13 +115,7 @@ impl Announcing {
     ///
     /// A removed node usually learns of it from the map, since the others keep their links with it for a while. One that was cut off then
     /// gets no new links, and learns of it here.
-    pub(crate) async fn run(
-        self,
-        first: Answer,
-        links: Links,
-        router: Router,
-        fatal: watch::Sender<Option<String>>,
-    ) {
+    pub(crate) async fn run(self, first: Answer, router: Router, fatal: watch::Sender<Option<String>>) {
         let map = router.map();
         let mut answer = tokio::select! {
             biased;
@@ -130,7 +127,7 @@ impl Announcing {
                 Ok(newest) => drop(map.learn(newest)),
                 Err(removed) => return drop(fatal.send_replace(Some(removed))),
             }
-            until_alone(&links, map).await;
+            until_alone(&self.links, map).await;
             answer = self.begin(&map.get()).await;
         }
     }

@@ -64,7 +64,8 @@ pub(super) async fn repair(
         Some((store, identity)) => {
             links.fix_layout(&identity.layout);
             links.introduce(identity.cluster_id, ClusterData::Elsewhere);
-            let announcing = Announcing::new(Arc::clone(&env.network), config, store, identity).await?;
+            let announcing =
+                Announcing::new(Arc::clone(&env.network), links, config, store, identity).await?;
             newest_map(&announcing, first_map(store, config, me).await?).await?
         }
         None => bootstrap::first_map(config, Rules::FIRST),

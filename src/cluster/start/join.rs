@@ -5,12 +5,15 @@
 //!  the disk has an identity ─────────────────────────────▶ member
 //!  empty disk, a peer has a cluster id ─▶ adopt it ─┬─ the cluster has data: refilling: learns the terms (`term.rs`) ─ caught up ─▶ member
 //!                                                   └─ the cluster is new ─▶ member
-//!  empty disk, lowest node id, no id at a majority ─▶ create one ─▶ member
+//!  empty disk, lowest node id, the other nodes are empty, no claim ─▶ create one ─▶ member
 //! ```
 //!
-//! A cluster with data has an id at a majority of its nodes. So if a majority has none, creating one cannot
-//! split an existing cluster. After the loss of a majority, only the nodes that are left have one (`salvage.rs`). So the creator
-//! first waits some time for all nodes, and for calls of those that have joined later.
+//! An empty node links only with the cluster that its config describes (`raft/links/affiliation.rs`), so it adopts no foreign id.
+//!
+//! Any one node may be all that is left of a cluster (`salvage.rs`), and silence proves nothing. So a cluster with a `token` is created only
+//! when all nodes of its config have said that they are empty. Configs without one may still begin with a majority, as in earlier releases,
+//! but only if the other machines answer that no node runs there. Nodes that have joined later are not in the config. They keep calling the
+//! creator (`joining/claims.rs`), so it first listens for them.
 //!
 //! Nodes that start when the others have formed the cluster are refilled, because nobody can tell them from nodes that have lost their
 //! data. A group needs a majority without them. So a cluster begins only when each group has one.
@@ -31,7 +34,7 @@ use crate::joining::remembered::{keep_identity, with_store};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::upkeep::rules::HOME;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_host::{Network, random_u64};
 use quorate_machine::{Read, Seen};
@@ -50,10 +53,37 @@ fn has_data(peers: &BTreeMap<NodeId, PeerHello>, nodes: usize) -> Option<bool> {
 /// How long after its start a node waits for all others before it creates a cluster without some of them. One that is up is linked by then.
 const MEET: Duration = Duration::from_secs(2);
 
-/// Whether this node and its peers are all nodes, or, when it is `late`, a majority of them and of each group's replicas.
-fn can_begin(config: &Config, me: NodeId, peers: &BTreeMap<NodeId, PeerHello>, late: bool) -> bool {
+/// How long a claim keeps an empty node from creating a cluster. Nodes of 0.3.0 call again only after 3 s if a call is unanswered.
+const BETWEEN_CLAIMS: Duration = Duration::from_millis(3500);
+
+/// How long an empty node listens for claims before it creates a cluster. If the config names other nodes, all of them must have lost their
+/// disks for that to matter, and a few rounds of calls have to do.
+#[must_use]
+pub fn listening_time(config: &Config) -> Duration {
+    if config.nodes.len() == 1 && !config.is_dev && !mutant::is(Mutant::FirstNodeListensBriefly) {
+        BETWEEN_CLAIMS
+    } else {
+        4 * CALL_EVERY
+    }
+}
+
+/// Whether this node and its empty peers are all nodes. Without a token, a majority of them and of each group's replicas will do, if the
+/// others are `absent`.
+fn can_begin(
+    config: &Config,
+    me: NodeId,
+    peers: &BTreeMap<NodeId, PeerHello>,
+    absent: &BTreeSet<NodeId>,
+) -> bool {
     let is_here = |node: &&NodeId| **node == me || peers.contains_key(*node);
-    if !late && !config.nodes.iter().all(|node| is_here(&&node.id)) {
+    let may_lack = |node| {
+        config.cluster.token.is_empty() && absent.contains(node) || mutant::is(Mutant::SilenceTakenForEmpty)
+    };
+    if !config
+        .nodes
+        .iter()
+        .all(|node| is_here(&&node.id) || may_lack(&node.id))
+    {
         return false;
     }
     let placement = config.placement();
@@ -83,10 +113,18 @@ pub(crate) async fn identify(
     let mut barred = Box::pin(barred(network, config, section));
     let mut hellos = links.hellos();
     let limit = Instant::now() + MEET;
-    // Also in a cluster of one node, since others may have joined it.
-    let listens_until = Instant::now() + 4 * CALL_EVERY;
+    let (mut listens_until, mut told) = (Instant::now() + listening_time(config), false);
     let identity = loop {
+        if let Some((at, sender)) = callers.last_claim() {
+            listens_until = listens_until.max(at + BETWEEN_CLAIMS);
+            if !std::mem::replace(&mut told, true) {
+                tracing::info!(
+                    "the data directory is empty, but {sender} knows this node as a member: returning to that cluster"
+                );
+            }
+        }
         let (late, listens) = (Instant::now() >= limit, Instant::now() < listens_until);
+        let absent = if late { links.absent() } else { BTreeSet::new() };
         let peers = hellos.borrow_and_update().clone();
         let ids: Vec<u128> = peers.values().filter_map(|peer| peer.cluster_id).collect();
         // The peer whose layout this node has taken is linked only at the next try.
@@ -101,7 +139,7 @@ pub(crate) async fn identify(
         } else if first
             && !listens
             && (late || !callers.has_any())
-            && can_begin(config, me, &peers, late)
+            && can_begin(config, me, &peers, &absent)
             && !has_met_cluster
         {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
@@ -112,7 +150,7 @@ pub(crate) async fn identify(
             changed = hellos.changed() => changed.map_err(|_| StartError::Disagreement)?,
             error = &mut barred => return Err(StartError::Raft(error.to_string())),
             () = tokio::time::sleep_until(listens_until), if listens => {}
-            () = tokio::time::sleep_until(limit), if !late => {}
+            () = tokio::time::sleep(CALL_EVERY), if first => {}
         }
     };
     keep_identity(store, &identity)
@@ -293,23 +331,23 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_when_each_group_has_a_majority() {
+    fn a_cluster_begins_when_each_group_has_a_majority_and_no_node_is_silent() {
         let config = |text| Config::parse(text, "t.toml").expect("valid");
-        let three = config(include_str!("../../../cluster-configs/three-nodes.toml"));
-        assert!(!can_begin(&three, 1, &peers(&[]), true));
-        assert!(can_begin(&three, 1, &peers(&[(3, false)]), true));
+        let begins = |config: &Config, here: &[NodeId], absent: &[NodeId]| {
+            let here: Vec<_> = here.iter().map(|&node| (node, false)).collect();
+            can_begin(config, 1, &peers(&here), &absent.iter().copied().collect())
+        };
+        let mut three = config(include_str!("../../../cluster-configs/three-nodes.toml"));
+        assert!(!begins(&three, &[], &[2, 3]));
+        assert!(begins(&three, &[3], &[2]));
         assert!(
-            !can_begin(&three, 1, &peers(&[(3, false)]), false),
+            !begins(&three, &[3], &[]),
             "node 2 may be all that is left of a cluster"
         );
-        assert!(can_begin(&three, 1, &peers(&[(2, false), (3, false)]), false));
+        three.cluster.token = "t".into();
+        assert!(!begins(&three, &[3], &[2]) && begins(&three, &[2, 3], &[]));
         let five = config(include_str!("../../../cluster-configs/five-nodes.toml"));
-        assert!(!can_begin(&five, 1, &peers(&[(2, false), (3, false)]), true));
-        assert!(can_begin(
-            &five,
-            1,
-            &peers(&[(2, false), (3, false), (5, false)]),
-            true
-        ));
+        assert!(!begins(&five, &[2, 3], &[4, 5]));
+        assert!(begins(&five, &[2, 3, 5], &[4]));
     }
 }

@@ -2,12 +2,13 @@
 
 mod announcing;
 mod claimed;
+mod copies;
 mod damage;
 pub(crate) mod env;
 mod following;
 mod halting;
 mod inheriting;
-mod join;
+pub(crate) mod join;
 mod late;
 mod opened;
 mod refills;
@@ -100,6 +101,7 @@ fn new_links(config: &Arc<Config>, node: NodeId, network: Arc<dyn Network>) -> L
         reads: config.reads(),
         threads: config.threads_of(node),
     });
+    links.set_token(&config.cluster.token);
     let config = Arc::clone(config);
     links.leave_layout_open(move |layout| config.adapted_to(layout).is_some());
     links
@@ -254,12 +256,16 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
+        // After a repair the links run, and the node might hear itself.
+        if listener.is_some() {
+            copies::check_old_address(env.network.as_ref(), &config, identity, &last, &store).await?;
+        }
         links.fix_layout(&identity.layout);
         refills::recall(&store, &links, identity).await?;
         keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
-    let callers = Callers::listen(&links, &last);
+    let callers = Callers::listen(&links, &last, &config, id);
     start_links(&links, &mut listener);
     // Can't fail: nothing else sets it.
     let _ = options.joining.set(links.clone());
@@ -281,7 +287,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
     callers.add_to(&mut last, identity.cluster_id);
 
-    let announcing = Announcing::new(Arc::clone(&env.network), &config, &store, &identity).await?;
+    let announcing = Announcing::new(Arc::clone(&env.network), &links, &config, &store, &identity).await?;
     let answer = announcing.begin(&last);
     let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
     let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));

@@ -116,7 +116,7 @@ impl Opened {
             }
             loaded => loaded,
         };
-        let known = known.map_err(|source| match source {
+        let known = store.refuse_copy().and(known).map_err(|source| match source {
             IdentityError::Io(e) => storage(e),
             source => StartError::Identity {
                 dir: place.clone().into(),

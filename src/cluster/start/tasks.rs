@@ -13,10 +13,10 @@ use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, claimed, halting, inheriting, join, refills};
+use super::{MAP, claimed, copies, halting, inheriting, join, refills};
 use crate::commit::forgetting;
 use crate::commit::recovery::Recovery;
-use crate::joining::claims::keep_claiming;
+use crate::joining::claims::Claiming;
 use crate::joining::remembered::{Phase, last_users, with_store};
 use crate::node::Node;
 use crate::status::safety::missing_replica;
@@ -55,14 +55,15 @@ pub(super) async fn follow_map(
     let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
     let (router, fatal) = (inner.router.clone(), fatal.clone());
     quorate_host::spawn(refills::end_if_outdated(links.clone(), fatal.clone()));
+    quorate_host::spawn(copies::end_if_second(links.clone(), store.clone(), fatal.clone()));
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
         if nodes > 1 {
-            let foreign = join::watch_for_foreign(links.clone(), nodes, fatal.clone());
+            let foreign = join::watch_for_foreign(links, nodes, fatal.clone());
             let _ = timeout(MAP, foreign).await;
         }
         if fatal.borrow().is_none() {
-            tokio::join!(following.run(), announcing.run(answer, links, router, fatal));
+            tokio::join!(following.run(), announcing.run(answer, router, fatal));
         }
     });
 }
@@ -70,13 +71,15 @@ pub(super) async fn follow_map(
 /// Starts what a node does that has joined its cluster later.
 pub(super) fn follow_founders(node: &Node, phase: Phase, store: &Store, network: Arc<dyn Network>) {
     let (node, store) = (node.clone(), store.clone());
-    let config = Arc::clone(&node.inner.config);
-    quorate_host::spawn(keep_claiming(
+    let claiming = Claiming {
         network,
-        config,
-        node.cluster_id(),
-        node.router().clone(),
-    ));
+        config: Arc::clone(&node.inner.config),
+        cluster_id: node.cluster_id(),
+        router: node.router().clone(),
+        links: node.inner.links.clone(),
+        store: store.clone(),
+    };
+    quorate_host::spawn(claiming.run());
     quorate_host::spawn(inheriting::run(node.clone(), store.clone()));
     if phase == Phase::New {
         node.node_state().is_new.store(true, Ordering::Relaxed);

@@ -321,7 +321,7 @@ async fn run(
     let (env, ports, peers) = listen(env, &config, &section, &shared).await?;
     let _share = files::Share::take();
     let limit = config.limits.connections;
-    let starting = Starting::new();
+    let starting = Starting::new(&config);
     process::starts();
     let (reading, read) = oneshot::channel();
     let joining = quorate_cluster::start(NodeOptions {

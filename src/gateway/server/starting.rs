@@ -23,7 +23,8 @@ use crate::memcached;
 use quorate_base::REDIS_VERSION;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
-use quorate_cluster::{Node, status};
+use quorate_cluster::{Node, listening_time, status};
+use quorate_config::Config;
 use quorate_host::Stream;
 use quorate_machine::gateway_commands::{GatewayCommand, Tag};
 use quorate_raft::{Links, Missing};
@@ -55,6 +56,8 @@ pub(crate) struct Starting {
 
 struct Inner {
     begun: Instant,
+    /// For how long clients wait instead of getting errors.
+    hold_time: Duration,
     links: Arc<OnceLock<Links>>,
     node: OnceLock<Node>,
     /// Whether clients are served.
@@ -64,9 +67,12 @@ struct Inner {
 }
 
 impl Starting {
-    pub(crate) fn new() -> Starting {
+    pub(crate) fn new(config: &Config) -> Starting {
+        // A new node that is a cluster by itself first listens for an earlier one. Its first clients shall see no error either.
+        let listens = (config.nodes.len() == 1).then(|| listening_time(config));
         let inner = Inner {
             begun: Instant::now(),
+            hold_time: HOLD_TIME + listens.unwrap_or_default(),
             links: Arc::default(),
             node: OnceLock::new(),
             open: watch::Sender::new(false),
@@ -163,7 +169,7 @@ impl Starting {
     /// Logs what the start waits for whenever that changes, until clients are served. From then on, logs lost peers.
     pub(crate) async fn log_progress(self) {
         let (mut told, mut open) = (None, self.inner.open.subscribe());
-        let mut next = HOLD_TIME;
+        let mut next = self.inner.hold_time;
         loop {
             // An error is impossible, since `self` holds the sender.
             if tokio::time::timeout(next, open.wait_for(|&open| open))
@@ -204,7 +210,7 @@ impl Starting {
         let mut open = self.inner.open.subscribe();
         // Requests stay in the socket's buffer meanwhile.
         let held = open.wait_for(|&open| open);
-        let until = self.inner.begun + HOLD_TIME;
+        let until = self.inner.begun + self.inner.hold_time;
         if tokio::time::timeout_at(until, held).await.is_err() && !self.refuse(stream, protocol).await? {
             return Ok(None);
         }

@@ -11,7 +11,7 @@ mod calls;
 mod connection;
 mod pool;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
@@ -25,6 +25,7 @@ use tokio::sync::{Notify, watch};
 
 use self::connection::Conn;
 pub use self::connection::Responder;
+use super::copies::{Copies, Process};
 use super::detours::Detours;
 use super::dial::Trouble;
 use super::greeting::{self, Greeting, greet};
@@ -75,7 +76,7 @@ pub struct PeerHello {
     pub formed: bool,
     /// Whether the peer knows that the cluster has data. True also for one that is being refilled.
     pub has_data: bool,
-    /// Whether both cluster ids are known and differ.
+    /// Whether both cluster ids are known and differ, although this node's config describes the peer's cluster.
     pub foreign: bool,
 }
 
@@ -99,6 +100,11 @@ pub(crate) struct Inner {
     pub(super) peers: Mutex<Peers>,
     /// Why peers aren't linked.
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
+    /// See [`Links::absent`].
+    pub(super) absent: Mutex<BTreeSet<NodeId>>,
+    pub(super) token: Mutex<String>,
+    pub(super) trusted: Mutex<Option<u128>>,
+    pub(super) copies: Copies,
     pub(super) detours: Detours,
     greeting: Mutex<Greeting>,
     /// Set while this node may take the layout of a peer. Locked before `greeting`.
@@ -126,6 +132,8 @@ pub(super) struct Link {
     /// The wire version that both nodes speak.
     version: u32,
     theirs: Greeting,
+    /// `None` before wire version 20.
+    pub(super) process: Option<Process>,
 }
 
 /// Removes a link when it is no longer served: it has broken, or is dialled on another path.
@@ -162,7 +170,11 @@ impl Links {
         Links {
             inner: Arc::new(Inner {
                 peers: Mutex::new(Peers::new(&options.peers)),
+                copies: Copies::new(options.peers.get(&options.node).cloned().unwrap_or_default()),
                 options,
+                absent: Mutex::default(),
+                token: Mutex::default(),
+                trusted: Mutex::default(),
                 troubles: Mutex::default(),
                 detours: Detours::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
@@ -314,7 +326,6 @@ impl Links {
                 self.note_refusal(peer, e);
             }
         })?;
-        self.learn_layout(&theirs.hello);
         let further = match pool {
             Pool::Unsupported => 0,
             Pool::First { wanted: by_peer } => pool::further(wanted, by_peer),
@@ -323,13 +334,9 @@ impl Links {
             Pool::Probe => return self.echo(stream, &theirs).await,
         };
         let peer = theirs.hello.node;
-        let refused = |e: &io::Error| self.note_refusal(peer, e);
-        let version = greeting::agree(peer, &theirs.speaks()).inspect_err(refused)?;
-        if version >= refills::SINCE {
-            self.compare_refills(&mut stream, &mine.hello, &theirs.hello)
-                .await?;
-        }
-        self.check(&mine.hello, &theirs, expected).inspect_err(refused)?;
+        let (version, process) = self
+            .admit_peer(&mut stream, &mine.hello, &theirs, expected)
+            .await?;
         let (first, served) = self.new_connection();
         let number = first.number;
         let link = Link {
@@ -337,6 +344,7 @@ impl Links {
             further: vec![None; further.into()],
             version,
             theirs,
+            process,
         };
         self.inner.conns.write().insert(peer, link);
         if *self.inner.greeting.lock() != mine || !self.knows(peer) {
@@ -360,6 +368,36 @@ impl Links {
         };
         self.serve(peer, stream, served).await;
         Ok(())
+    }
+
+    /// The part of the handshake that only a link's first connection has. Returns the wire version, and the peer's process.
+    async fn admit_peer(
+        &self,
+        stream: &mut Stream,
+        mine: &Hello,
+        theirs: &Greeting,
+        expected: Option<NodeId>,
+    ) -> io::Result<(u32, Option<Process>)> {
+        let peer = theirs.hello.node;
+        let refused = |e: &io::Error| {
+            // Other errors are those of a broken connection.
+            if matches!(
+                e.kind(),
+                io::ErrorKind::InvalidData | io::ErrorKind::AlreadyExists
+            ) {
+                self.note_refusal(peer, e);
+            }
+        };
+        let version = greeting::agree(peer, &theirs.speaks()).inspect_err(refused)?;
+        if version >= refills::SINCE {
+            self.compare_refills(stream, mine, &theirs.hello).await?;
+        }
+        let vetted = self.vet_peer(stream, (mine, &theirs.hello), version, expected);
+        let process = vetted.await.inspect_err(refused)?;
+        // Only now, or an empty node would take the layout of a foreign cluster.
+        self.learn_layout(&theirs.hello);
+        self.check(mine, theirs, expected).inspect_err(refused)?;
+        Ok((version, process))
     }
 
     pub(super) fn greeting(&self) -> Greeting {
@@ -396,8 +434,7 @@ impl Links {
         if !known || expected.is_some_and(|peer| peer != node) {
             return refuse(format!("unexpected node {node} (expected: {expected:?})"));
         }
-        let foreign =
-            theirs.cluster_id.is_some() && mine.cluster_id.is_some() && theirs.cluster_id != mine.cluster_id;
+        let foreign = mine.is_foreign_to(theirs);
         let said = PeerHello {
             cluster_id: theirs.cluster_id,
             formed: theirs.formed,

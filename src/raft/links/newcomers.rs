@@ -18,8 +18,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::greeting::{HELLO_BYTES_MAX, wants};
 use super::link::Links;
 use super::whereabouts::Whereabouts;
-use super::wire::{WIRE_VERSION, versions};
-use quorate_base::codec;
+use super::wire::{Hello, WIRE_VERSION, newest_wire_version, versions};
+use quorate_base::{NodeId, codec};
 use quorate_host::{Network, Stream};
 
 /// The first four bytes of a newcomer's greeting, read as the length of a hello.
@@ -40,9 +40,12 @@ pub type Admit = Arc<dyn Fn(Bytes) -> BoxFuture<'static, Bytes> + Send + Sync>;
 /// Why a newcomer has got no answer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unanswered {
-    /// Nobody is there now; the reason, for people.
+    /// No member of any cluster is there now; the reason, for people.
     #[error("{0}")]
     Away(String),
+    /// A member may be there, but has not answered; the reason, for people.
+    #[error("{0}")]
+    Silent(String),
     /// The port is for others; for whom, in words.
     #[error("it is a port for {0}")]
     WrongPort(&'static str),
@@ -55,13 +58,16 @@ pub enum Unanswered {
 
 impl From<io::Error> for Unanswered {
     fn from(error: io::Error) -> Unanswered {
-        Unanswered::Away(match error.kind() {
-            io::ErrorKind::ConnectionRefused => "connection refused".into(),
+        match error.kind() {
+            io::ErrorKind::ConnectionRefused => Unanswered::Away("connection refused".into()),
+            io::ErrorKind::NotFound => Unanswered::Away(error.to_string()),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                "it closes the connection; an older version of Quorate takes no new nodes".into()
+                Unanswered::Silent(
+                    "it closes the connection; an older version of Quorate takes no new nodes".into(),
+                )
             }
-            _ => error.to_string(),
-        })
+            _ => Unanswered::Silent(error.to_string()),
+        }
     }
 }
 
@@ -131,24 +137,68 @@ pub async fn ask_as_newcomer(
     address: &str,
     request: &[u8],
 ) -> Result<Bytes, Unanswered> {
-    let mut stream = connect(network, address).await?;
-    let hello = tokio::time::timeout(HELLO_TIMEOUT, introduce(&mut stream)).await;
-    let no_hello = "it accepts connections but doesn't respond; is this the peer port?";
-    let version = hello.unwrap_or_else(|_| Err(Unanswered::Away(no_hello.into())))?;
-    // A newer program knows this one's request as long as it forms links with it.
-    if version < *versions().start() {
-        return Err(Unanswered::Version(version));
-    }
+    let (mut stream, hello) = greet(network, address).await?;
     let asking = async {
         write_message(&mut stream, request).await?;
         read_message(&mut stream, ANSWER_BYTES_MAX).await
     };
     let answer = tokio::time::timeout(ANSWER_TIMEOUT, asking).await;
-    let answer = answer.map_err(|_| Unanswered::Away("timed out".into()))??;
+    let answer = answer.map_err(|_| Unanswered::Silent("timed out".into()))??;
     if answer.is_empty() {
-        return Err(Unanswered::Away("it is starting".into()));
+        let why = "it is starting".into();
+        return Err(match hello.cluster_id {
+            Some(_) => Unanswered::Silent(why),
+            None => Unanswered::Away(why),
+        });
     }
     Ok(answer)
+}
+
+/// The id of the node at a peer address, and that of its cluster.
+///
+/// # Errors
+/// [`Unanswered`].
+pub async fn node_at(network: &dyn Network, address: &str) -> Result<(NodeId, Option<u128>), Unanswered> {
+    let (_, hello) = greet(network, address).await?;
+    Ok((hello.node, hello.cluster_id))
+}
+
+async fn greet(network: &dyn Network, address: &str) -> Result<(Stream, Hello), Unanswered> {
+    let mut stream = connect(network, address).await?;
+    let hello = tokio::time::timeout(HELLO_TIMEOUT, introduce(&mut stream)).await;
+    let no_hello = "it accepts connections but doesn't respond; is this the peer port?";
+    let hello = hello.unwrap_or_else(|_| Err(Unanswered::Silent(no_hello.into())))?;
+    Ok((stream, hello))
+}
+
+/// Reads a newcomer's request at a node that has neither an id nor links yet, and tells it to ask again.
+///
+/// # Errors
+/// Those of the connection, or it is not a newcomer's.
+pub async fn hear_newcomer(mut stream: Stream) -> io::Result<Bytes> {
+    let hello = Hello {
+        version: newest_wire_version(),
+        node: 0,
+        cluster_id: None,
+        formed: false,
+        layout: String::new(),
+        reads: String::new(),
+    };
+    let hearing = async {
+        let mut greeting = [0; GREETING.len()];
+        stream.read_exact(&mut greeting).await?;
+        if greeting != GREETING {
+            return Err(io::Error::other(
+                "a peer has connected, but this node has no id yet",
+            ));
+        }
+        write_message(&mut stream, &codec::encode(&hello).map_err(io::Error::other)?).await?;
+        let request = read_message(&mut stream, REQUEST_BYTES_MAX).await?;
+        write_message(&mut stream, &[]).await?;
+        stream.shutdown().await?;
+        Ok(request)
+    };
+    tokio::time::timeout(HELLO_TIMEOUT, hearing).await?
 }
 
 /// Connects to the first IP address of a host that answers.
@@ -161,15 +211,15 @@ async fn connect(network: &dyn Network, address: &str) -> Result<Stream, Unanswe
         let why = match connected {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(e)) => Unanswered::from(e),
-            Err(_) => Unanswered::Away(format!("connection timed out after {CONNECT_TIMEOUT:?}")),
+            Err(_) => Unanswered::Silent(format!("connection timed out after {CONNECT_TIMEOUT:?}")),
         };
         failed = failed.or(Some(why));
     }
     Err(failed.unwrap_or_else(|| Unanswered::Away("it has no IP address".into())))
 }
 
-/// Greets a node, and returns the wire version of its hello. Only that part of a hello is the same in all versions.
-async fn introduce(stream: &mut Stream) -> Result<u32, Unanswered> {
+/// Greets a node, and returns its hello.
+async fn introduce(stream: &mut Stream) -> Result<Hello, Unanswered> {
     stream.write_all(GREETING).await?;
     let mut first = [0; 4];
     stream.read_exact(&mut first).await?;
@@ -187,8 +237,13 @@ async fn introduce(stream: &mut Stream) -> Result<u32, Unanswered> {
     }
     let mut hello = vec![0; length];
     stream.read_exact(&mut hello).await?;
-    let version = codec::decode_first::<u32>(&hello);
-    version.map_err(|e| Unanswered::Away(format!("cannot decode its handshake: {e}")))
+    let undecodable = |e| Unanswered::Silent(format!("cannot decode its handshake: {e}"));
+    let version = codec::decode_first::<u32>(&hello).map_err(undecodable)?;
+    // A newer program knows this one's request as long as it forms links with it.
+    if version < *versions().start() {
+        return Err(Unanswered::Version(version));
+    }
+    codec::decode_first(&hello).map_err(undecodable)
 }
 
 #[cfg(test)]

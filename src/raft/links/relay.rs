@@ -52,11 +52,7 @@ impl Links {
     /// Fails unless this is another node of this cluster. A node without data doesn't know its cluster yet.
     fn check_member(&self, theirs: &Greeting) -> io::Result<()> {
         let (mine, theirs) = (self.greeting().hello, &theirs.hello);
-        let is_foreign = mine
-            .cluster_id
-            .zip(theirs.cluster_id)
-            .is_some_and(|(one, other)| one != other);
-        if is_foreign || theirs.node == mine.node || !self.knows(theirs.node) {
+        if mine.is_foreign_to(theirs) || theirs.node == mine.node || !self.knows(theirs.node) {
             return Err(io::Error::other(format!("node {} is no peer", theirs.node)));
         }
         greeting::compare(&mine, theirs).map_err(io::Error::other)

@@ -48,7 +48,12 @@ impl Whereabouts {
         if found.is_ok() {
             self.looking = None;
         }
-        let late = || io::Error::other(format!("DNS lookup of {} timed out", self.address));
+        let late = || {
+            io::Error::new(
+                io::ErrorKind::TimedOut,
+                format!("DNS lookup of {} timed out", self.address),
+            )
+        };
         match found.unwrap_or_else(|_| Err(late())) {
             Ok(found) => self.known = found,
             Err(e) if self.known.is_empty() => return Err(e),

@@ -47,6 +47,14 @@ pub(crate) struct Hello {
     pub reads: String,
 }
 
+impl Hello {
+    /// Whether both nodes belong to a cluster, and not to the same.
+    pub(crate) fn is_foreign_to(&self, other: &Hello) -> bool {
+        let both = self.cluster_id.zip(other.cluster_id);
+        both.is_some_and(|(one, other)| one != other)
+    }
+}
+
 /// The second message in both directions. Later versions may append fields, which earlier ones ignore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Offer {
