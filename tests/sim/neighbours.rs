@@ -189,7 +189,9 @@ impl World<'_> {
     /// A new node at the address of a joined one waits for the seed of a second cluster.
     fn join_at_a_reused_address(&mut self, first: u128) {
         let volume = self.unmount(2);
-        let file = node_file(3, [SPARE[0] as u64 + 1], &self.second_config().cluster.token);
+        let mut file = node_file(3, [], &self.second_config().cluster.token);
+        // At the usual port, every host is a seed of the first cluster's nodes.
+        file.join = vec![address(SPARE[0] as u64 + 1, PEER_PORT + 1).to_string()];
         self.run_program(2, Program::Joins(Box::new(file)));
         self.check_disks(first, &[2], DECIDES);
         self.mount(2, &volume);
