@@ -10,7 +10,7 @@ use quorate::base::version;
 use quorate::cluster::Env;
 use quorate::config::Config;
 use quorate::gateway::{Server, ServerError, ServerOptions};
-use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory};
+use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory, with_stated_limit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::manager::Manager;
@@ -118,9 +118,13 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         }
         version::pretend_to_be_next();
     }
+    let stated = member
+        .config
+        .node(member.node)
+        .map_or(0, |own| own.container_memory);
     let machine = Machine {
         clock,
-        look_at_memory: system_memory(memory_root.unwrap_or(Path::new("/"))),
+        look_at_memory: with_stated_limit(system_memory(memory_root.unwrap_or(Path::new("/"))), stated),
     };
     if let Some(dir) = &member.data_dir {
         make_parent(dir);

@@ -75,6 +75,8 @@ pub(super) struct WrittenNode {
     pub zone: Option<String>,
     #[serde(default)]
     pub threads: usize,
+    #[serde(default, deserialize_with = "super::memory::bytes")]
+    pub container_memory: u64,
     pub archive: Option<PathBuf>,
     #[serde(default = "default_archive_days")]
     pub archive_days: u32,
@@ -106,6 +108,7 @@ impl From<WrittenNode> for NodeSection {
             },
             zone: written.zone,
             threads: written.threads,
+            container_memory: written.container_memory,
             archive: written.archive,
             archive_days: written.archive_days,
             names: Names {
@@ -230,6 +233,7 @@ impl NodeSection {
             announce_redis_cluster: None,
             zone: zone.map(String::from),
             threads: 0,
+            container_memory: 0,
             archive: None,
             archive_days: default_archive_days(),
         };

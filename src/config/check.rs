@@ -10,6 +10,8 @@ use quorate_base::limits::COORDINATORS_MAX;
 use quorate_base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
 
 const ARCHIVE_DAYS_MAX: u32 = 3650;
+/// An empty node takes half of this.
+const CONTAINER_MEMORY_MIN: u64 = 64 << 20;
 
 /// An invalid key, and the reason.
 #[derive(Debug)]
@@ -67,7 +69,7 @@ fn check_days(key: String, days: u32) -> Result<(), Wrong> {
     bad(key, format!("{days}: must be 1 to {ARCHIVE_DAYS_MAX}"))
 }
 
-/// Checks a node's threads, archive and addresses. Its keys begin with `prefix`. `taken` has the addresses at which the nodes before it are
+/// Checks a node's threads, memory, archive and addresses. Its keys begin with `prefix`. `taken` has the addresses at which the nodes before it are
 /// reached, with their keys.
 pub(super) fn check_node(
     node: &NodeSection,
@@ -77,6 +79,13 @@ pub(super) fn check_node(
     if node.threads > THREADS_MAX {
         let reason = format!("{}: must be 0 to {THREADS_MAX}", node.threads);
         return bad(format!("{prefix}threads"), reason);
+    }
+    if (1..CONTAINER_MEMORY_MIN).contains(&node.container_memory) {
+        let reason = format!(
+            "{} bytes: must be 0 or at least 64mb. Give it a unit, as in \"2gb\"",
+            node.container_memory
+        );
+        return bad(format!("{prefix}container_memory"), reason);
     }
     check_days(format!("{prefix}archive_days"), node.archive_days)?;
     if let Some(dir) = &node.archive {

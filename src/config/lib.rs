@@ -174,6 +174,8 @@ pub struct NodeSection {
     pub zone: Option<String>,
     /// Threads for clients and groups; 0: the node's share of its machine's processors.
     pub threads: usize,
+    /// The memory that the node's process may take, in bytes, where the system doesn't show its limit; 0: not stated.
+    pub container_memory: u64,
     /// Directory of this node's archive, in place of the cluster's ([`ArchiveSection`]). Empty: the node archives nothing.
     pub archive: Option<PathBuf>,
     /// How many days can be restored from that directory.
@@ -362,6 +364,7 @@ impl Config {
             tls: TlsPorts::default(),
             zone: None,
             threads: 0,
+            container_memory: 0,
             archive: None,
             archive_days: addresses::default_archive_days(),
             names: Names::default(),

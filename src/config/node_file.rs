@@ -108,6 +108,8 @@ struct WrittenOwn {
     zone: Option<String>,
     #[serde(default)]
     threads: usize,
+    #[serde(default, deserialize_with = "super::memory::bytes")]
+    container_memory: u64,
     archive: Option<PathBuf>,
     #[serde(default = "default_archive_days")]
     archive_days: u32,
@@ -137,6 +139,7 @@ impl From<Written> for NodeFile {
             announce_redis_cluster: node.announce_redis_cluster,
             zone: node.zone,
             threads: node.threads,
+            container_memory: node.container_memory,
             archive: node.archive,
             archive_days: node.archive_days,
         };

@@ -58,7 +58,7 @@ pub use elsewhere::elsewhere;
 #[cfg(feature = "server")]
 pub use freeing::free;
 #[cfg(feature = "server")]
-pub use memory::{LookAtMemory, Room, system_memory};
+pub use memory::{LookAtMemory, Room, system_memory, with_stated_limit};
 #[cfg(feature = "server")]
 pub use names::look_up;
 pub use net::{

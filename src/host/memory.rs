@@ -1,5 +1,8 @@
 //! Free memory for this process: of the machine, and of the control groups that a container runtime or service manager has
 //! put the process into. The lowest value counts.
+//!
+//! A container may see only its own group, while the limit is on a parent, as on that of a task in ECS. Version 1 tells such a limit. Version
+//! 2 doesn't, so an operator has to state it ([`with_stated_limit`]).
 
 use std::fs::read_to_string;
 use std::path::Path;
@@ -18,6 +21,16 @@ pub struct Room {
     pub own: u64,
 }
 
+impl Room {
+    fn within(self, (limit, free): (u64, u64)) -> Room {
+        Room {
+            limit: self.limit.min(limit),
+            free: self.free.min(free),
+            ..self
+        }
+    }
+}
+
 /// Measures the memory. `None`: unknown on this system.
 pub type LookAtMemory = Arc<dyn Fn() -> Option<Room> + Send + Sync>;
 
@@ -32,6 +45,15 @@ pub fn system_memory(root: &Path) -> LookAtMemory {
     // Read once, because the list of mounts may be long. A process is in its groups before it starts.
     let groups = Cgroup::all(&root, "memory");
     Arc::new(move || look(&root, &groups))
+}
+
+/// Adds a limit that the system doesn't show. What else counts against it is unknown too, so only this process does. 0: there is none.
+#[must_use]
+pub fn with_stated_limit(look: LookAtMemory, limit: u64) -> LookAtMemory {
+    if limit == 0 {
+        return look;
+    }
+    Arc::new(move || look().map(|room| room.within((limit, limit.saturating_sub(room.own)))))
 }
 
 #[cfg(any(test, not(target_os = "linux")))]
@@ -61,11 +83,7 @@ fn look(root: &Path, groups: &[Cgroup]) -> Option<Room> {
         free: available,
         own: field(&own, "RssAnon:").unwrap_or(0).saturating_mul(1024),
     };
-    Some(rooms.fold(machine, |all, (limit, free)| Room {
-        limit: all.limit.min(limit),
-        free: all.free.min(free),
-        ..all
-    }))
+    Some(rooms.fold(machine, Room::within))
 }
 
 /// The number behind a name, in a file with one name and number on each line.
@@ -76,22 +94,30 @@ fn field(text: &str, name: &str) -> Option<u64> {
 
 /// A group's limit and free memory. `None`: it has no limit.
 fn room_in(group: &Cgroup) -> Option<(u64, u64)> {
-    let (limit, used, prefix) = match group.version {
+    let stat = || group.text("memory.stat").unwrap_or_default();
+    let (limit, used, stat, prefix) = match group.version {
         Version::One => {
-            // Without a limit, the file has a number just below 2^63.
-            let limit = group
-                .number("memory.limit_in_bytes")
+            // The second is the lowest limit of the group and its ancestors, including those that aren't visible here.
+            let stat = stat();
+            let limits = [
+                group.number("memory.limit_in_bytes"),
+                field(&stat, "hierarchical_memory_limit"),
+            ];
+            // Without a limit, both have a number just below 2^63.
+            let limit = limits
+                .into_iter()
+                .flatten()
+                .min()
                 .filter(|limit| *limit < 1 << 62)?;
-            (limit, group.number("memory.usage_in_bytes")?, "total_")
+            (limit, group.number("memory.usage_in_bytes")?, stat, "total_")
         }
         Version::Two => {
             // Above `high` the kernel throttles the process so much that it stalls.
             let limits = [group.number("memory.max"), group.number("memory.high")];
             let limit = limits.into_iter().flatten().min()?;
-            (limit, group.number("memory.current")?, "")
+            (limit, group.number("memory.current")?, stat(), "")
         }
     };
-    let stat = group.text("memory.stat").unwrap_or_default();
     let pages = |name: &str| field(&stat, &format!("{prefix}{name}")).unwrap_or(0);
     let (dirty, writeback) = match group.version {
         Version::One => ("dirty", "writeback"),
@@ -209,5 +235,58 @@ mod tests {
         assert_eq!(room(&of(256 * MB)), Some(expected));
         let unlimited = room(&of(9_223_372_036_854_771_712)).expect("the machine's");
         assert_eq!((unlimited.limit, unlimited.free), (1000 * MB, 900 * MB));
+    }
+
+    #[test]
+    fn version_one_tells_the_limit_of_a_parent_that_is_not_visible() {
+        const NONE: u64 = 9_223_372_036_854_771_712;
+        let mount = "36 32 0:33 /ecs/task/box /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n";
+        for (own, lowest, expected) in [
+            (NONE, 512 * MB, (512, 362)),
+            (600 * MB, 512 * MB, (512, 362)),
+            (256 * MB, 256 * MB, (256, 106)),
+            (NONE, NONE, (1000, 900)),
+        ] {
+            let stat = format!(
+                "hierarchical_memory_limit {lowest}\nhierarchical_memsw_limit {NONE}\ntotal_inactive_file {}\n",
+                50 * MB
+            );
+            let files = [
+                machine(1000 * MB, 900 * MB),
+                ("proc/self/mountinfo", mount.into()),
+                ("proc/self/cgroup", "4:memory:/ecs/task/box\n".into()),
+                ("sys/fs/cgroup/memory/memory.limit_in_bytes", own.to_string()),
+                (
+                    "sys/fs/cgroup/memory/memory.usage_in_bytes",
+                    (200 * MB).to_string(),
+                ),
+                ("sys/fs/cgroup/memory/memory.stat", stat),
+            ];
+            let room = room(&files).expect("there are files");
+            assert_eq!((room.limit / MB, room.free / MB), expected);
+        }
+    }
+
+    #[test]
+    fn a_stated_limit_counts_where_it_is_the_lowest() {
+        let root = root(&[
+            machine(1000 * MB, 700 * MB),
+            ("proc/self/status", format!("RssAnon: {} kB\n", 200 << 10)),
+            (
+                "proc/self/mountinfo",
+                "29 23 0:26 / /sys/fs/cgroup ro - cgroup2 cgroup2 rw\n".into(),
+            ),
+            ("proc/self/cgroup", "0::/\n".into()),
+            ("sys/fs/cgroup/memory.max", "max\n".into()),
+        ]);
+        for (stated, expected) in [
+            (0, (1000, 700)),
+            (512, (512, 312)),
+            (100, (100, 0)),
+            (2000, (1000, 700)),
+        ] {
+            let room = with_stated_limit(system_memory(root.path()), stated * MB)().expect("there are files");
+            assert_eq!((room.limit / MB, room.free / MB), expected);
+        }
     }
 }
