@@ -209,6 +209,16 @@ groups:
           description: "The node leads no groups until its clock is right, so the others have more to do."
           runbook: docs/operating.md#clocks
 
+      - alert: QuorateLogTimeAhead
+        expr: quorate_log_time_ahead_seconds > 0
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "Log time on {{ $labels.instance }} is {{ $value }} s ahead of the clocks"
+          description: "Most clocks were set back. Keys with EXAT or EXPIREAT expire that much early, and TTLs run at half speed."
+          runbook: docs/runbook.md#log-time-is-ahead
+
       # Prometheus can't scrape a node whose certificate has expired, so the last value counts for a day.
       - alert: QuorateCertificateExpires
         expr: last_over_time(quorate_certificate_expiry_timestamp_seconds[1d]) - time() < 14 * 86400

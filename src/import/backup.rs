@@ -40,6 +40,8 @@ pub struct BackupFile<O> {
     pub origin: O,
     pub bytes: u64,
     pub contents: Contents,
+    /// By how much the times in it are set back; see [`Entry::rewound`](super::rdb::Entry::rewound).
+    pub rewind_ms: u64,
 }
 
 /// Reads a file from its begin to its end, and checks that it is whole. With `decodes`, also that small values can be read; large ones are
@@ -122,7 +124,10 @@ pub async fn from_backup(
         prepare().await.map_err(Failed::told)?;
         if !begun.releasing {
             write(files, job, begun.clone()).await?;
-            let sized: Vec<_> = files.iter().map(|file| (&file.origin, file.bytes)).collect();
+            let sized: Vec<_> = files
+                .iter()
+                .map(|file| (&file.origin, file.bytes, file.rewind_ms))
+                .collect();
             if let Some(found) = compare::with_files(&sized, keys.values().sum(), job).await? {
                 take_on(&found, &mut begun, job).await?;
             }
@@ -194,10 +199,9 @@ async fn write(files: &[BackupFile<impl Readable>], job: &Job<'_>, mark: Mark) -
         .enumerate()
         .filter(|(_, (file, from))| from.0 < file.bytes);
     let writes = left.map(|(number, (file, &from))| async move {
-        write_file(&file.origin, from, Writes::new(job, 0), async |at| {
-            reached(number, at).await
-        })
-        .await?;
+        let mut writes = Writes::new(job, 0);
+        writes.rewind_ms = file.rewind_ms;
+        write_file(&file.origin, from, writes, async |at| reached(number, at).await).await?;
         reached(number, (file.bytes, 0)).await
     });
     stream::iter(writes)

@@ -327,7 +327,7 @@ async fn end(
     let paths: Vec<_> = spools.iter().map(|spool| spool.dump()).collect();
     let files = paths.iter().zip(censuses);
     let files: Vec<_> = files
-        .map(|(path, census)| (path.as_path(), census.bytes))
+        .map(|(path, census)| (path.as_path(), census.bytes, 0))
         .collect();
     compare::with_files(&files, keys.values().sum(), job).await?;
     begin::end(job).await?;

@@ -73,7 +73,7 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
         if !mark.releasing {
             store::dump(file, &census, job, &mut mark, |place| Some(place)).await?;
             if let Some(found) =
-                compare::with_files(&[(file, census.bytes)], census.keys.values().sum(), job).await?
+                compare::with_files(&[(file, census.bytes, 0)], census.keys.values().sum(), job).await?
             {
                 backup::take_on(&found, &mut mark, job).await?;
             }

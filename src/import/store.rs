@@ -72,6 +72,8 @@ pub(crate) struct Writes<'a> {
     held: Millis,
     /// See [`Mark::lacks_queues`].
     lacks_queues: bool,
+    /// By how much the times in a file are set back.
+    pub rewind_ms: Millis,
     batch: Batch,
     under_way: FuturesUnordered<LocalBoxFuture<'a, Written>>,
     /// Where the batches under way begin.
@@ -85,6 +87,7 @@ impl<'a> Writes<'a> {
             job,
             held,
             lacks_queues: false,
+            rewind_ms: 0,
             batch: Batch::default(),
             under_way: FuturesUnordered::new(),
             begun: BTreeSet::new(),
@@ -136,7 +139,12 @@ impl<'a> Writes<'a> {
     async fn add_of_file(&mut self, at: At, key: Key<'_>) -> Result<(), Failed> {
         let is_plain = key.expires == 0 && !mark::is_it(key.database, key.name);
         let Some(value) = is_plain.then(|| key.string(SMALL_BYTES)).flatten() else {
-            return self.add(at, key.into_entry()).await;
+            let entry = key.into_entry();
+            if self.rewind_ms > 0 && entry.payload.as_deref().is_ok_and(pieces::are_needed) {
+                // Batches under way aren't polled while it is decoded, so they would time out.
+                self.finish().await?;
+            }
+            return self.add(at, entry.rewound(self.rewind_ms)).await;
         };
         self.make_room(at, key.database, key.name.len() + value.len())
             .await?;

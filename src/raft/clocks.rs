@@ -13,8 +13,9 @@
 //! may have jumped, for example when suspended machines wake up.
 //!
 //! Two clocks can't outvote each other, so each node keeps its own within [`CLOCK_OFF_MS`]. Beyond that the earlier one counts as right, since
-//! a key that lives too long does less harm than one that is lost. Not handled: a majority of clocks that are wrong by the same amount,
-//! because they are the median.
+//! a key that lives too long does less harm than one that is lost. A majority of clocks that are wrong by the same amount can't be
+//! noticed, because they are the median. Once they are corrected, operators are told how far replicated time is ahead ([`Clocks::lead_of`]).
+//! It is never set back in a running cluster: a shard has forgotten the attempts whose deadlines have passed, and would prepare them again.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -210,6 +211,13 @@ impl Clocks {
             i64::MIN => self.now(),
             ahead => self.now().max(u64::try_from(ahead + self.steady()).unwrap_or(0)),
         }
+    }
+
+    /// By how many milliseconds a replicated time is ahead of all clocks, because most of them were set back. `None` unless that is more
+    /// than [`CLOCK_OFF_MS`].
+    #[must_use]
+    pub fn lead_of(&self, time: Millis) -> Option<Millis> {
+        Some(time.saturating_sub(self.latest())).filter(|lead| *lead > CLOCK_OFF_MS.unsigned_abs())
     }
 
     /// The time that a peer would give a log entry, to within a round trip. `None` if its clock isn't known.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use test_support::admin_port::{admin, get};
+use test_support::admin_port::{admin, get, metric};
 use test_support::nodes::{Launch, NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, words};
@@ -224,6 +224,90 @@ impl Clocks {
         let groups = status["groups"].as_array()?;
         Some(groups.iter().filter(|group| group["leader"] == node).count())
     }
+}
+
+#[test]
+fn after_all_clocks_were_a_year_ahead_status_names_the_way_out_and_it_keeps_all_ttls() {
+    let say = |client: &mut Client, line: &str| {
+        let reply = client.call(&line.split(' ').collect::<Vec<_>>());
+        reply.expect("the node answers")
+    };
+    let mut clocks = Clocks::start();
+    let client = &mut clocks.nodes.client(1);
+    for line in ["SET lasts 1", "SET lost 1 EX 3600"] {
+        assert!(say(client, line).is_ok());
+    }
+    assert!(
+        clocks
+            .nodes
+            .status(1)
+            .is_some_and(|status| status["log_time_ahead_s"].is_null())
+    );
+    NODES.iter().for_each(|&node| clocks.set(node, 365 * DAY_MS));
+    eventually("the key expires", SOON, || {
+        (say(client, "EXISTS lost") == Reply::Int(0)).then_some(())
+    });
+    NODES.iter().for_each(|&node| clocks.set(node, 0));
+    for node in NODES {
+        eventually("the node tells", SOON, || {
+            clocks.nodes.status(node)?["log_time_ahead_s"].as_u64()
+        });
+    }
+    let status = clocks.nodes.command(&["status"]);
+    let is_told = status.out.contains("Log time is 365 days ahead") && status.out.contains("quorate backup");
+    assert!(is_told, "{status:?}");
+    assert!(
+        metric(&clocks.nodes, 2, "quorate_log_time_ahead_seconds").is_some_and(|ahead| ahead > 30_000_000)
+    );
+
+    // Some of these shards may have had no log entry while the clocks were wrong, and so are not ahead.
+    let keys = clocks.nodes.key_per_shard("k");
+    for key in &keys {
+        assert!(say(client, &format!("SET {key} 1 EX 3600")).is_ok());
+    }
+    for line in [
+        "HSET h f 1",
+        "HEXPIRE h 3600 FIELDS 1 f",
+        "XDELAY q AFTER 3600000 f 1",
+    ] {
+        assert!(!matches!(say(client, line), Reply::Error(_)), "{line}");
+    }
+    let token = say(client, "LOCK lock ann 3600000").number();
+    let folder = clocks.nodes.dir.path().join("backups").display().to_string();
+    let taken = clocks.nodes.command(&["backup", &folder]);
+    assert_eq!(taken.code, Some(0), "{taken:?}");
+    clocks.nodes.kill_all();
+
+    let mut new = Nodes::prepare_another(|text| text);
+    new.start_all();
+    let restored = new.command(&["restore", &folder]);
+    assert_eq!(restored.code, Some(0), "{restored:?}");
+    let client = &mut new.client(1);
+    let is_about_an_hour = |reply: &Reply| reply.number().is_some_and(|left| (3400..=3600).contains(&left));
+    for key in keys.iter().map(String::as_str).chain(["lock"]) {
+        let left = say(client, &format!("TTL {key}"));
+        assert!(is_about_an_hour(&left), "{key}: {left:?}");
+    }
+    let left = say(client, "HTTL h FIELDS 1 f");
+    assert!(
+        matches!(&left, Reply::Array(all) if is_about_an_hour(&all[0])),
+        "{left:?}"
+    );
+    assert_eq!(say(client, "TTL lasts"), Reply::Int(-1));
+    assert_eq!(
+        say(client, "EXISTS lost"),
+        Reply::Int(0),
+        "it was seen as expired"
+    );
+    assert!(say(client, "LOCK lock ann 1000").number() > token);
+    let now = quorate::host::system_clock()();
+    assert!(say(client, &format!("SET session 1 PXAT {}", now + 3_600_000)).is_ok());
+    assert!(is_about_an_hour(&say(client, "TTL session")));
+    // The next backup has to count as the newer one.
+    assert_eq!(new.command(&["backup", &folder]).code, Some(0));
+    assert_eq!(new.command(&["restore", &folder, "--replace"]).code, Some(0));
+    assert_eq!(say(client, "EXISTS session"), Reply::Int(1));
+    assert!(!new.command(&["status"]).out.contains("Log time"));
 }
 
 #[test]

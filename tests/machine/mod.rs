@@ -33,6 +33,7 @@ mod reads;
 mod recovery;
 mod replay;
 mod replies;
+mod rewind;
 mod rules;
 mod scanning;
 mod sessions;

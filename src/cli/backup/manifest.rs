@@ -24,7 +24,8 @@ pub struct Manifest {
     pub format: u32,
     /// The cluster's id.
     pub cluster: String,
-    /// The moment of which all files are, in milliseconds since 1970.
+    /// The moment of which all files are, in milliseconds since 1970. By the clocks, even if replicated time was ahead of them: otherwise the
+    /// backup would count as the newest long after later ones.
     pub time: u64,
     /// The nodes that had the keys, with the versions of their programs.
     pub nodes: BTreeMap<u64, String>,
@@ -79,6 +80,14 @@ pub struct FileFacts {
     pub bytes: u64,
     pub sha256: String,
     pub contents: Contents,
+    /// How far the shard's replicated time was ahead of the clocks, and with it the expiries and other times in the file.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub ahead_ms: u64,
+}
+
+#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde passes a reference")]
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 impl Manifest {
@@ -135,6 +144,12 @@ impl Manifest {
     #[must_use]
     pub fn version_at(&self, now: u64) -> u64 {
         quorate::machine::version_within(self.version, now.saturating_sub(self.time))
+    }
+
+    /// The highest [`FileFacts::ahead_ms`].
+    #[must_use]
+    pub fn ahead_ms(&self) -> u64 {
+        self.files.iter().map(|file| file.ahead_ms).max().unwrap_or(0)
     }
 
     /// What the backup has, for a user.

@@ -51,6 +51,10 @@ pub struct RestoreOptions {
     /// Don't restore the settings that CONFIG SET had stored.
     #[arg(long)]
     no_settings: bool,
+    /// Keep expiries as they are in the backup. By default, if the log time of its cluster was ahead of the clocks, they are set back by
+    /// as much, so that keys keep their remaining TTLs.
+    #[arg(long)]
+    no_rewind: bool,
     #[command(flatten)]
     nodes: NodeOptions,
 }
@@ -105,7 +109,9 @@ async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Re
     };
     let addresses = options.nodes.reach(nodes).await?;
     let client = nodes.client(&addresses, client_options).await?;
-    let (manifest, files) = (&stored.manifest, check(stored)?);
+    let manifest = &stored.manifest;
+    let rewinds = !options.no_rewind && announce_rewind(manifest);
+    let files = check(stored, rewinds)?;
     // Tokens of locks must be higher than any that clients have seen.
     let version = manifest.version_at(system_clock()()).to_string();
     let raise = ["QUORATE", "BACKUP", "RAISE", &version];
@@ -123,7 +129,7 @@ async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Re
         scans: false,
         folder: PathBuf::new(),
     };
-    let name = name(manifest);
+    let name = name(manifest, rewinds);
     let values = manifest.settings.as_ref().filter(|_| !options.no_settings);
     let settings = values.map(|values| Settings {
         client: &client,
@@ -183,13 +189,28 @@ fn check_memory(
     })
 }
 
-/// What tells this backup from others.
-fn name(manifest: &Manifest) -> String {
-    format!("{} of the cluster {}", manifest.name(), manifest.cluster)
+/// Returns whether the times in the backup have to be set back, and says so.
+fn announce_rewind(manifest: &Manifest) -> bool {
+    let ahead_ms = manifest.ahead_ms();
+    // If the clock has got there since, the clocks may have been wrong instead. A key that lives too long does less harm than a lost one.
+    let is_ahead = ahead_ms > 0 && manifest.time + ahead_ms > system_clock()();
+    if is_ahead {
+        let seconds = ahead_ms / 1000;
+        let _ = out::print(&format!(
+            "its cluster's log time was up to {seconds} s ahead of the clocks, so expiries are set back by as much\n"
+        ));
+    }
+    is_ahead
+}
+
+/// What tells this restore from others, so that it resumes only one that has written the same.
+fn name(manifest: &Manifest, rewinds: bool) -> String {
+    let how = if rewinds { ", with its times set back" } else { "" };
+    format!("{} of the cluster {}{how}", manifest.name(), manifest.cluster)
 }
 
 /// Checks the files before anything is written.
-fn check(stored: &Stored) -> Result<Vec<BackupFile<Blob>>, String> {
+fn check(stored: &Stored, rewinds: bool) -> Result<Vec<BackupFile<Blob>>, String> {
     let manifest = &stored.manifest;
     let bar = bar("checking [{bar:40}] {bytes}/{total_bytes}, {eta} left");
     bar.set_length(manifest.bytes());
@@ -200,6 +221,7 @@ fn check(stored: &Stored) -> Result<Vec<BackupFile<Blob>>, String> {
             origin,
             bytes: facts.bytes,
             contents: facts.contents.clone(),
+            rewind_ms: if rewinds { facts.ahead_ms } else { 0 },
         })
     };
     let check = |files: &[FileFacts]| -> Result<Vec<BackupFile<Blob>>, String> {

@@ -50,6 +50,9 @@ struct Copied {
     program: String,
     /// The name of the copy.
     copy: String,
+    /// See [`FileFacts::ahead_ms`]. Nodes of an older release don't tell it.
+    #[serde(default)]
+    ahead_ms: u64,
 }
 
 /// Writes the files of a backup. They are durable when this returns. `None`: the shelf has another backup of the same second.
@@ -121,7 +124,9 @@ pub async fn record(options: &NodeOptions, nodes: &Nodes, manifest: &Manifest) -
     let client = nodes
         .client(&options.reach(nodes).await?, Options::default())
         .await?;
-    let done = ["QUORATE", "BACKUP", "DONE", &manifest.time.to_string()];
+    // The cluster counts the age in its replicated time.
+    let time = manifest.time + manifest.ahead_ms();
+    let done = ["QUORATE", "BACKUP", "DONE", &time.to_string()];
     client
         .command(&done, false)
         .await
@@ -203,7 +208,8 @@ async fn fetch(
             checks.push(async move {
                 let checked = checking.await.map_err(|e| e.to_string())?;
                 let facts = checked.map_err(|e| format!("{}: {e}", shard_name(copied.shard)))?;
-                Ok::<_, String>((copied.shard, facts))
+                let ahead_ms = copied.ahead_ms;
+                Ok::<_, String>((copied.shard, FileFacts { ahead_ms, ..facts }))
             });
             done.set(done.get() + 1);
             bar.set_message(format!("{} of {whole} shards", done.get()));

@@ -34,6 +34,7 @@ fn manifest(cluster: &str, day: u64) -> Manifest {
             bytes: KEYS.len() as u64,
             sha256: format!("{:x}", Sha256::digest(KEYS)),
             contents: Contents::default(),
+            ahead_ms: 0,
         }],
         users: None,
         settings: None,

@@ -83,6 +83,7 @@ impl ShardWriter {
             bytes: self.bytes,
             sha256: format!("{:x}", self.sum.finalize()),
             contents: Contents::default(),
+            ahead_ms: 0,
         };
         Ok(Written {
             facts,

@@ -35,6 +35,7 @@ pub fn signs(answers: &Answers) -> Signs {
         lost,
         unwritable: unwritable(answers),
         unarchived: unarchived(answers),
+        log_time_ahead_s: log_time_ahead_s(answers),
         faults,
     }
 }
@@ -139,6 +140,14 @@ fn unarchived(answers: &Answers) -> Vec<String> {
     let first = told.first().copied().into_iter().flatten();
     let by_all = first.filter(|group| told.iter().all(|groups| groups.contains(group)));
     by_all.filter_map(Value::as_str).map(String::from).collect()
+}
+
+/// The most that any node tells, since each knows only its own groups.
+fn log_time_ahead_s(answers: &Answers) -> Option<u64> {
+    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
+    there
+        .filter_map(|status| status["log_time_ahead_s"].as_u64())
+        .max()
 }
 
 /// The groups that refuse writes, as some node says.

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use self::parts::{Parts, Wiring};
 use self::state::NodeState;
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Millis, NodeId};
 use quorate_config::Config;
 use quorate_host::{Clock, random_u64};
 use quorate_machine::map::ClusterMap;
@@ -168,6 +168,18 @@ impl Node {
     #[must_use]
     pub fn clock_off(&self) -> Option<i64> {
         self.node_state().leader_watch.clocks().off()
+    }
+
+    /// By how many milliseconds a replicated time is ahead of the nodes' clocks. `None` if skew between those can explain it.
+    #[must_use]
+    pub fn ahead_of_clocks(&self, time: Millis) -> Option<Millis> {
+        self.node_state().leader_watch.clocks().lead_of(time)
+    }
+
+    /// As [`Node::ahead_of_clocks`], for the latest replicated time of the groups here.
+    #[must_use]
+    pub fn log_time_ahead(&self) -> Option<Millis> {
+        self.ahead_of_clocks(self.now())
     }
 
     /// The percentage of the last two seconds in which this node's threads have worked. `None` just after its start.

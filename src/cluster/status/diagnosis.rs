@@ -32,6 +32,8 @@ pub struct Signs {
     pub unwritable: Vec<FullGroup>,
     /// Groups that no node archives, in a cluster with an archive.
     pub unarchived: Vec<String>,
+    /// How many seconds the replicated time of some group is ahead of the clocks.
+    pub log_time_ahead_s: Option<u64>,
     /// Nodes with faults, by a name such as "node 2" or an address. A node may have several.
     pub faults: Vec<(String, Fault)>,
 }
@@ -225,6 +227,7 @@ pub fn problems(signs: &Signs) -> Vec<Problem> {
         .into_iter()
         .chain(outages)
         .chain(refusal(&signs.unwritable))
+        .chain(signs.log_time_ahead_s.map(log_time_ahead))
         .chain(faults)
         .chain(unarchived)
         .collect()
@@ -304,6 +307,27 @@ fn data_loss(emptied: &[LostGroup]) -> Option<Problem> {
         what: format!("Too many replicas of {} have lost their data for a refill", listed(&groups)),
         look: "Start the emptied nodes with their old data directories. If those are gone, see `quorate recover --help`, or restore a backup.".into(),
     })
+}
+
+/// The problem of a cluster whose replicated time is so many seconds ahead of its clocks.
+fn log_time_ahead(seconds: u64) -> Problem {
+    let span = |seconds: u64| match seconds {
+        ..7200 => format!("{seconds} s"),
+        7200..172_800 => format!("{} hours", seconds / 3600),
+        _ => format!("{} days", (seconds + 43_200) / 86_400),
+    };
+    Problem {
+        severity: Severity::Warning,
+        what: format!(
+            "Log time is {} ahead of the clocks, so keys with EXAT or EXPIREAT expire that much early, and TTLs run at half speed",
+            span(seconds)
+        ),
+        look: format!(
+            "If the clocks are behind, correct them. If they are right, wait {}, or take a `quorate backup` and restore it into a new \
+             cluster, which keeps the remaining TTLs. See \"Log time is ahead\" in docs/runbook.md.",
+            span(2 * seconds)
+        ),
+    }
 }
 
 /// One problem for all groups that refuse writes.

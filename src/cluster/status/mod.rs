@@ -60,6 +60,8 @@ pub struct NodeStatus {
     /// How many seconds this node's clock is ahead of the others (negative: behind), if it is too wrong for the
     /// node to lead.
     pub clock_off_s: Option<i64>,
+    /// How many seconds replicated time is ahead of the clocks, if that is more than their skew may be.
+    pub log_time_ahead_s: Option<u64>,
     /// In how many seconds the node's certificate expires (negative: it has expired). `None`: it has none.
     pub certificate_expires_s: Option<i64>,
     /// Users whose passwords in this node's config are not in effect.
@@ -164,6 +166,7 @@ pub fn of_node(node: &Node) -> NodeStatus {
             refuses: disk.refuses,
         },
         clock_off_s: node.clock_off().map(|ms| ms / 1000),
+        log_time_ahead_s: node.log_time_ahead().map(|ms| ms / 1000),
         certificate_expires_s: node.node_state().certificate_expires_s(),
         ignored_passwords: node.users().ignored_passwords(),
         lost: lost(node),

@@ -60,6 +60,8 @@ async fn begin(node: &Node) -> Result<serde_json::Value> {
         json!({ "key": String::from_utf8_lossy(&name), "db": database::split(key).0, "id": id.to_string() })
     });
     let facts = || copy.shards.values();
+    // Each shard has a time of its own: one that was idle while the clocks were wrong isn't ahead.
+    let ahead = |time| node.ahead_of_clocks(time).unwrap_or(0);
     let shards = copy.copied().zip(facts()).map(|(copied, facts)| {
         json!({
             "shard": copied.shard,
@@ -67,11 +69,12 @@ async fn begin(node: &Node) -> Result<serde_json::Value> {
             "program": facts.program,
             "keys": facts.keys.values().sum::<u64>(),
             "copy": name_of(copied),
+            "ahead_ms": ahead(facts.time),
         })
     });
     Ok(json!({
         "cluster": format!("{:032x}", node.cluster_id()),
-        "time": facts().map(|facts| facts.time).max(),
+        "time": facts().map(|facts| facts.time - ahead(facts.time)).max(),
         "version": facts().map(|facts| facts.version).max(),
         "databases": node.databases(),
         "settings": settings.values(),

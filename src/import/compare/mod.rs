@@ -16,6 +16,7 @@ use super::rdb::{Dump, Entry, Item};
 use super::readable::Readable;
 use super::source::{Source, Walk};
 use super::target::{bytes, command, number};
+use crate::base::Millis;
 use crate::client::Frame;
 use crate::machine::rdb::{may_be_native, may_be_queue};
 pub(crate) use counts::Counts;
@@ -253,25 +254,25 @@ impl Page {
     }
 }
 
-/// Compares the cluster with the dumps that were imported, which have these sizes, and `whole` keys together. Returns the mark
-/// that they have if they were written during an import.
+/// Compares the cluster with the dumps that were imported, each with its size and by how much its times were set back. They have `whole`
+/// keys together. Returns the mark that they have if they were written during an import.
 pub(crate) async fn with_files<O: Readable + ?Sized>(
-    files: &[(&O, u64)],
+    files: &[(&O, u64, Millis)],
     whole: u64,
     job: &Job<'_>,
 ) -> Result<Option<Mark>, Failed> {
     let Some(mut sample) = Sample::of(whole, job) else {
         return Ok(None);
     };
-    let bytes = files.iter().map(|(_, bytes)| bytes).sum();
+    let bytes = files.iter().map(|(_, bytes, _)| bytes).sum();
     job.show.step("comparing", bytes, Unit::Bytes);
     let (mut page, mut before, mut found) = (Page::default(), 0, None);
-    for (file, bytes) in files {
+    for (file, bytes, rewind_ms) in files {
         let mut dump = census::open_again(*file)?;
         while let Some(entry) = sample.next_of(&mut dump)? {
             if mark::is_it(entry.database, &entry.key) {
                 found = entry.payload.ok().and_then(|payload| Mark::of(&payload));
-            } else if let Some(full) = page.add(entry) {
+            } else if let Some(full) = page.add(entry.rewound(*rewind_ms)) {
                 compare(&full, &mut sample, job).await?;
                 job.show.done(before + dump.place().0);
             }

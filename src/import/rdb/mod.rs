@@ -76,6 +76,26 @@ pub struct Entry {
     pub payload: Result<Bytes, String>,
 }
 
+impl Entry {
+    /// Sets its expiry and the times in its value back.
+    #[must_use]
+    pub fn rewound(mut self, by: Millis) -> Entry {
+        if by == 0 {
+            return self;
+        }
+        if self.expires != 0 {
+            self.expires = self.expires.saturating_sub(by).max(1);
+        }
+        // A value that can't be decoded stays, so that the cluster refuses it and the user is told.
+        if let Ok(payload) = &mut self.payload
+            && let Ok(Some(rewound)) = rdb::rewound(payload, by)
+        {
+            *payload = rewound.into();
+        }
+        self
+    }
+}
+
 /// A key while it is read. It borrows from the reader, since a copy of each key would take longer than the reading itself.
 #[derive(Debug)]
 pub struct Key<'a> {

@@ -27,6 +27,7 @@ mod lists;
 pub(crate) mod lzf;
 mod packing;
 mod reader;
+mod rewind;
 mod sets;
 mod stream;
 pub mod trailer;
@@ -42,6 +43,7 @@ use crate::values::ValueRef;
 pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
+pub use rewind::rewound;
 pub(crate) use stream::{DELAYED, is_reserved_group};
 pub use stream::{may_be_queue, may_have_dead_letters, without_queue};
 use writer::Writer;
@@ -82,6 +84,13 @@ pub mod form {
     pub const HASH_LISTPACK_EX: u8 = 25;
     pub const STREAM_LISTPACKS_4: u8 = 26;
     pub const STREAM_LISTPACKS_5: u8 = 27;
+    pub(crate) const STREAMS: [u8; 5] = [
+        STREAM_LISTPACKS,
+        STREAM_LISTPACKS_2,
+        STREAM_LISTPACKS_3,
+        STREAM_LISTPACKS_4,
+        STREAM_LISTPACKS_5,
+    ];
     /// Quorate's own, far from Redis's types and other codes: the two numbers of a string's marks, and the string.
     pub const MARKED_STRING: u8 = 160;
 }

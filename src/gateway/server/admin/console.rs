@@ -297,6 +297,7 @@ fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
         groups: node.all_groups().len(),
         unwritable: status::unwritable(node),
         unarchived: status::unarchived(node),
+        log_time_ahead_s: node.log_time_ahead().map(|ms| ms / 1000),
         faults,
     }
 }

@@ -39,6 +39,11 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
         "Clock skew against the other nodes (negative if behind), if it is too large for this node to lead",
         node.clock_off().unwrap_or(0) as f64 / 1000.0,
     );
+    page.gauge(
+        "quorate_log_time_ahead_seconds",
+        "How far the time of this node's Raft logs is ahead of the clocks, if that is over 10 s",
+        node.log_time_ahead().unwrap_or(0) / 1000,
+    );
     let certificate = shared.certificate.get();
     page.gauges(
         "quorate_certificate_expiry_timestamp_seconds",

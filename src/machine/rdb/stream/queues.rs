@@ -51,16 +51,7 @@ pub fn without_queue(payload: &[u8]) -> Result<Vec<u8>, Refused> {
 }
 
 pub(crate) fn may_have_group(payload: &[u8], group: &[u8]) -> bool {
-    let is_stream = matches!(
-        payload.first(),
-        Some(
-            &(form::STREAM_LISTPACKS
-                | form::STREAM_LISTPACKS_2
-                | form::STREAM_LISTPACKS_3
-                | form::STREAM_LISTPACKS_4
-                | form::STREAM_LISTPACKS_5)
-        )
-    );
+    let is_stream = payload.first().is_some_and(|code| form::STREAMS.contains(code));
     is_stream && payload.windows(group.len()).any(|name| name == group)
 }
 
