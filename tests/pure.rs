@@ -2,6 +2,7 @@
 
 mod architecture;
 mod checker;
+mod growth;
 mod machine;
 #[cfg(any(feature = "mutants", debug_assertions))]
 mod mutations;

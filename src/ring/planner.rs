@@ -32,7 +32,7 @@ mod waiting;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use data::Sizes;
-use sketch::{At, Sketch, Standing, exchange};
+use sketch::{At, Sketch, Standing, exchange, is_shard};
 pub use waiting::{HeldUp, Waiting, waits};
 
 use quorate_base::{Millis, NodeId};
@@ -62,6 +62,12 @@ pub struct Seen {
     pub full: BTreeSet<NodeId>,
     /// If some are missing, only the numbers of replicas are evened out, and not the nodes' data.
     pub sizes: Sizes,
+    /// The bytes that nodes can take before they refuse writes or evict keys. Those without a known limit are missing.
+    pub room: BTreeMap<NodeId, u64>,
+    /// The mean size of a slot, by shard.
+    pub slot_bytes: BTreeMap<u16, u64>,
+    /// The memory that one move of slots may take for its copy of their keys. `None`: no limit.
+    pub copy_bytes_max: Option<u64>,
 }
 
 impl Seen {
@@ -167,9 +173,11 @@ impl Plan {
             };
         if let Some(to) = step.to {
             nodes[to].replicas += 1;
+            nodes[to].shards += usize::from(is_shard(group.id));
         }
         if let Some(from) = step.from {
             nodes[from].replicas -= 1;
+            nodes[from].shards -= usize::from(is_shard(group.id));
         }
         group.settled = true;
         let id = |at: At| nodes[at].id;

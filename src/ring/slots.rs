@@ -24,7 +24,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, MapChange, SlotMove, Slots};
 
-/// Slots of one move. More would take longer to copy, and clients wait longer for the last changes. Fewer would need more moves, and each
+/// Most slots of one move. More would take longer to copy, and clients wait longer for the last changes. Fewer would need more moves, and each
 /// takes some log entries.
 pub(crate) const AT_ONCE: usize = 512;
 
@@ -75,7 +75,7 @@ pub fn next_slots(map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
         let step = SlotMove {
             id: 0,
             to: flow.to,
-            slots: chosen(slots, flow),
+            slots: chosen(slots, flow, at_once(seen, flow.from)),
             since: seen.now,
         };
         MapChange::BeginSlots(flow.from, step)
@@ -161,9 +161,16 @@ fn loads(slots: &Slots) -> Vec<usize> {
     loads
 }
 
+/// How many slots a shard gives in one move. Their keys take memory twice meanwhile, so it is fewer when that is short.
+fn at_once(seen: &Seen, from: u16) -> usize {
+    let sizes = seen.copy_bytes_max.zip(seen.slot_bytes.get(&from));
+    let fit = sizes.and_then(|(room, each)| room.checked_div(*each));
+    fit.map_or(AT_ONCE, |fit| fit.clamp(1, AT_ONCE as u64) as usize)
+}
+
 /// The slots that move first.
-fn chosen(slots: &Slots, flow: &Flow) -> SlotSet {
-    let most = flow.slots.min(AT_ONCE);
+fn chosen(slots: &Slots, flow: &Flow, at_once: usize) -> SlotSet {
+    let most = flow.slots.min(at_once);
     if let Some(ordered) = slots.orders.get(&(flow.from, flow.to)) {
         return ordered.iter().take(most).collect();
     }

@@ -132,6 +132,7 @@ fn start_moving(node: &Node) {
     quorate_host::spawn(slots.run());
     let planning = Planning {
         router: inner.router.clone(),
+        memory: inner.node_state.memory.clone(),
         replace_after_ms: inner.config.replace_after_ms(),
         grows_replicas: inner.node_state.grows_replicas,
         stopping: Arc::clone(&inner.stopping),

@@ -10,9 +10,10 @@ use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::rules::HOME;
+use crate::memory::Memory;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
-use quorate_base::{Millis, Mutant, NodeId, mutant};
+use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::{Body, Coordinator, Machine, Request, Rules};
 use quorate_raft::Group;
@@ -30,6 +31,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Planning {
     pub router: Router,
+    pub memory: Memory,
     /// See [`Seen::replace_after_ms`].
     pub replace_after_ms: Option<u64>,
     /// Whether a second node gets a replica of every group, instead of half of the groups.
@@ -42,6 +44,8 @@ struct Watch {
     since: Instant,
     away: BTreeMap<NodeId, Instant>,
     sizes: Sizes,
+    slot_bytes: BTreeMap<u16, u64>,
+    room: BTreeMap<NodeId, u64>,
     measured: Option<Instant>,
 }
 
@@ -66,10 +70,12 @@ impl Planning {
             since: Instant::now(),
             away: BTreeMap::new(),
             sizes: Sizes::default(),
+            slot_bytes: BTreeMap::new(),
+            room: BTreeMap::new(),
             measured: None,
         });
         watch.look(&map, &self.router).await;
-        watch.measure(&self.router).await;
+        watch.measure(&self.router, &self.memory).await;
         if watch.since.elapsed() < LOOKS_FIRST {
             return;
         }
@@ -86,6 +92,9 @@ impl Planning {
                 .map(|(node, _)| node)
                 .collect(),
             sizes: watch.sizes.clone(),
+            room: watch.room.clone(),
+            slot_bytes: watch.slot_bytes.clone(),
+            copy_bytes_max: Some(self.memory.room_for_copy()),
         };
         let mut changes = self.changes(&map, &seen);
         self.keep_holders(&mut changes).await;
@@ -153,20 +162,37 @@ impl Watch {
         }
     }
 
-    /// Asks for the sizes of the shards, if that was long ago.
-    async fn measure(&mut self, router: &Router) {
+    /// Asks for the sizes of the shards and the room on the nodes, if that was long ago.
+    async fn measure(&mut self, router: &Router, memory: &Memory) {
         if self.measured.is_some_and(|at| at.elapsed() < MEASURES) {
             return;
         }
         self.measured = Some(Instant::now());
         let limit = Instant::now() + ANSWER;
-        let nodes = router.linked().into_iter().chain([router.me()]);
-        let asked = nodes.map(|node| router.ask_member(node, HOME, &PeerRequest::About, limit));
-        let sizes = join_all(asked).await.into_iter().filter_map(|reply| match reply {
-            Some(PeerReply::About(about)) => Some(about.sizes),
-            _ => None,
-        });
-        self.sizes.learn(sizes.flatten());
+        let nodes: Vec<NodeId> = router.linked().into_iter().chain([router.me()]).collect();
+        let asked = nodes
+            .iter()
+            .map(|&node| router.ask_member(node, HOME, &PeerRequest::About, limit));
+        let (replies, mut sizes) = (join_all(asked).await, Vec::new());
+        self.room.clear();
+        for (&node, reply) in nodes.iter().zip(replies) {
+            let Some(PeerReply::About(about)) = reply else {
+                continue;
+            };
+            let below_maxmemory =
+                (about.memory_limit > 0).then(|| about.memory_limit.saturating_sub(about.memory));
+            let room = below_maxmemory.into_iter().chain(memory.left_on(node)).min();
+            self.room.extend(room.map(|room| (node, room)));
+            sizes.extend(about.sizes);
+        }
+        let ring = router.map().ring();
+        for &(group, bytes) in &sizes {
+            if let GroupId::Shard(shard) = group {
+                self.slot_bytes
+                    .insert(shard, bytes / ring.slots_of(shard).max(1) as u64);
+            }
+        }
+        self.sizes.learn(sizes);
     }
 }
 

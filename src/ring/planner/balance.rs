@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::sketch::{At, Node, Sketch, Standing};
+use super::sketch::{At, Node, Sketch, Standing, is_shard};
 use super::{Plan, STEPS_MAX, Step};
 use quorate_machine::map::{MapChange, Why};
 
@@ -70,6 +70,15 @@ impl Plan {
             }
             // Moves that were planned before this one may have to wait. Without them it may not be an improvement yet.
             let may_begin = is_detour || sketch.nodes[from].begun >= sketch.nodes[to].begun + 2;
+            let lightest = if is_detour {
+                Some(group)
+            } else {
+                sketch.lightest(group, from, to)
+            };
+            let Some(group) = lightest else {
+                closed[from] = true;
+                continue;
+            };
             let step = Step {
                 group,
                 to: Some(to),
@@ -126,6 +135,22 @@ impl Plan {
 }
 
 impl Sketch {
+    /// A coordinator to move in place of a shard, unless the shard evens out the two nodes' data. Otherwise a new node would get nothing but
+    /// shards, and for a while hold more than any node did before. In a cluster that is nearly full, writes would be refused.
+    ///
+    /// `None`: it is better to wait for a coordinator that can't move yet.
+    fn lightest(&self, group: usize, from: At, to: At) -> Option<usize> {
+        let (more, less) = (self.nodes[from].shards, self.nodes[to].shards);
+        let is_light = |group: &usize| !is_shard(self.groups[*group].id);
+        if more >= less + 2 || is_light(&group) {
+            return Some(group);
+        }
+        let mut held = self.held[from].iter();
+        let waits = more <= less && held.any(|other| is_light(other) && self.groups[*other].settled);
+        let light = self.movable(from, to).into_iter().find(is_light);
+        light.or((!waits).then_some(group))
+    }
+
     /// Finds nodes that can take over a replica from this one, without a group using fewer zones. They are taken out of `left`, which has
     /// parts of `open`, each within one zone.
     fn find_nodes(&self, from: At, left: &mut Vec<Range<usize>>, found: &mut Vec<Exchange>) {

@@ -1,7 +1,7 @@
 //! Plans the groups that the cluster should have and doesn't have yet.
 
 use super::Plan;
-use super::sketch::{At, Group, Sketch, Standing};
+use super::sketch::{At, Group, Sketch, Standing, is_shard};
 use super::waiting::Waiting;
 use quorate_base::GroupId;
 use quorate_base::limits::COORDINATORS_MAX;
@@ -40,7 +40,7 @@ impl Plan {
         }
         let mut leads = self.sketch.leads();
         for id in missing {
-            let Some(mut voters) = self.sketch.voters_of_new() else {
+            let Some(mut voters) = self.sketch.voters_of_new(id) else {
                 let why = Why::TooFew;
                 self.stuck.push(Waiting::NoNode { group: id, why });
                 continue;
@@ -63,11 +63,22 @@ impl Plan {
 }
 
 impl Sketch {
-    /// The nodes for a new group: those with the fewest replicas, in different zones if there are enough. `None`: there are too few.
-    fn voters_of_new(&self) -> Option<Vec<At>> {
+    /// The nodes for a new group: those with the fewest replicas, in different zones if there are enough. A shard goes to those with the
+    /// fewest shards, which have room for its keys. `None`: there are too few nodes.
+    fn voters_of_new(&self, id: GroupId) -> Option<Vec<At>> {
         let mut voters = Vec::with_capacity(self.replication);
         while voters.len() < self.replication {
-            let present = self.best_node(&voters, None, false);
+            let others = self.open.iter().copied().filter(|at| !voters.contains(at));
+            let present = others.min_by_key(|&at| {
+                let node = &self.nodes[at];
+                let shards = is_shard(id).then_some(node.shards);
+                (
+                    self.uses_zone(&voters, node.zone, None),
+                    shards,
+                    node.replicas,
+                    at,
+                )
+            });
             voters.push(present.or_else(|| self.absent_node(&voters))?);
         }
         self.has_quorum(&voters).then_some(voters)
@@ -87,6 +98,7 @@ impl Sketch {
         for &at in &voters {
             let node = &mut self.nodes[at];
             node.replicas += 1;
+            node.shards += usize::from(is_shard(id));
             node.begun += 1;
             self.held[at].push(self.groups.len());
         }

@@ -108,7 +108,9 @@ impl Sketch {
         let large = self.movable(from, to);
         let mut small: Vec<Option<usize>> = Vec::new();
         if self.open.contains(&from) {
-            small.extend(self.movable(to, from).into_iter().map(Some));
+            // It may arrive before the large one has left.
+            let fits = |small: &usize| sizes[*small].saturating_sub(SHARD_MIB) <= self.nodes[from].room >> 20;
+            small.extend(self.movable(to, from).into_iter().filter(fits).map(Some));
         }
         if self.nodes[from].replicas > self.nodes[to].replicas {
             small.push(None);
@@ -135,7 +137,7 @@ impl Sketch {
     }
 
     /// The groups on a node that could be on another one instead, without using fewer zones.
-    fn movable(&self, from: At, to: At) -> Vec<usize> {
+    pub(super) fn movable(&self, from: At, to: At) -> Vec<usize> {
         let can_go = |group: &usize| {
             let Group { voters, settled, .. } = &self.groups[*group];
             let keeps_zones =

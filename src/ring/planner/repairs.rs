@@ -134,7 +134,7 @@ impl Sketch {
 
     /// The node for a group's new replica: in a zone that the group doesn't use, if there is one, and with the fewest replicas. If it is
     /// `urgent`, a node that can begin at once comes first.
-    pub(crate) fn best_node(&self, voters: &[At], from: Option<At>, urgent: bool) -> Option<At> {
+    fn best_node(&self, voters: &[At], from: Option<At>, urgent: bool) -> Option<At> {
         let others = self.open.iter().copied().filter(|at| !voters.contains(at));
         others.min_by_key(|&at| {
             let node = &self.nodes[at];

@@ -30,8 +30,12 @@ pub(crate) struct Node {
     pub holds: usize,
     /// Replicas when all planned moves are done.
     pub replicas: usize,
+    /// Those of them that are shards. The others are coordinators, which have next to no data.
+    pub shards: usize,
     /// Replicas when those moves are done that have begun or begin now.
     pub begun: usize,
+    /// See [`Seen::room`].
+    pub room: u64,
     /// Moves towards this node.
     pub receives: usize,
     /// Moves of groups that this node leads.
@@ -47,7 +51,9 @@ impl Node {
             away,
             holds: 0,
             replicas: 0,
+            shards: 0,
             begun: 0,
+            room: u64::MAX,
             receives: 0,
             sends: 0,
         }
@@ -136,6 +142,7 @@ impl Sketch {
             self.held.resize_with(self.nodes.len(), Vec::new);
             for &at in &voters {
                 self.nodes[at].replicas += 1;
+                self.nodes[at].shards += usize::from(is_shard(id));
                 self.nodes[at].begun += 1;
                 self.held[at].push(self.groups.len());
             }
@@ -192,6 +199,10 @@ impl Sketch {
     }
 }
 
+pub(crate) fn is_shard(group: GroupId) -> bool {
+    matches!(group, GroupId::Shard(_))
+}
+
 /// The nodes of the map, in its order.
 fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
@@ -208,7 +219,10 @@ fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
             } else {
                 Standing::Stays
             };
-            Node::new(id, zone, standing, seen.away.contains_key(&id))
+            Node {
+                room: seen.room.get(&id).copied().unwrap_or(u64::MAX),
+                ..Node::new(id, zone, standing, seen.away.contains_key(&id))
+            }
         })
         .collect()
 }
