@@ -28,6 +28,8 @@ mutants! {
     ReadsIgnoreLocks "reads-ignore-locks" "P1" Logs;
     /// A read ignores transactions that were prepared after it began, although it sees later writes.
     ReadsPassLaterLocks "reads-pass-later-locks" "P1" Swarm;
+    /// A replica answers reads while it has dropped its keys to load a snapshot.
+    ReadsSeeUnloaded "reads-see-unloaded" "P1" Snapshots;
     /// Transactions keep locking the keys for which a read waits.
     ReadsClaimNothing "reads-claim-nothing" "P7" Busy;
     /// A write on one shard does not wait for the decision of the transaction that holds its key.

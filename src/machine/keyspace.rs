@@ -5,7 +5,7 @@
 //! of one slot and their number; `arriving` keys that move between shards; `grants` the tokens of locks; `reserved` keys that
 //! outlast a flush. The others differ between replicas: `access` records uses of keys for eviction, `evictable` counts and `sampling` finds
 //! candidates for it, `interest` and `tracked` writes that this node wants to hear of, `tally` counts for `INFO`, and `absent` has the
-//! absent keys that clients watch.
+//! absent keys that clients watch. `unloading` makes room for the keys of a snapshot.
 
 pub(crate) mod absent;
 pub mod access;
@@ -24,6 +24,7 @@ mod slot_counts;
 pub mod slots;
 pub mod tally;
 pub mod tracked;
+mod unloading;
 mod warming;
 
 use std::collections::BTreeMap;
@@ -66,6 +67,8 @@ pub struct Keyspace {
     /// Keys that arrive from another shard, by database.
     arriving: BTreeMap<u16, Database>,
     garbage: Garbage,
+    /// See `unloading.rs`.
+    pub(crate) is_unloaded: bool,
     pub interest: WriteWatch,
     pub access: Access,
     pub tally: Arc<Tally>,
@@ -181,16 +184,15 @@ impl Keyspace {
     /// The memory that all keys count for, in bytes. See [`cost`].
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        let is_compact = self.rules >= Rules::COMPACT_VALUES;
-        let sums = self.stored().map(|(_, database)| database.sums);
-        sums.map(|sums| {
-            if is_compact {
-                sums.bytes
-            } else {
-                sums.earlier_bytes
-            }
-        })
-        .sum()
+        self.stored().map(|(_, database)| self.bytes_of(database)).sum()
+    }
+
+    fn bytes_of(&self, database: &Database) -> u64 {
+        if self.rules >= Rules::COMPACT_VALUES {
+            database.sums.bytes
+        } else {
+            database.sums.earlier_bytes
+        }
     }
 
     /// The same, computed by a walk over all keys.

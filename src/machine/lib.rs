@@ -165,6 +165,8 @@ impl Machine {
     #[must_use]
     pub fn read(&self, read: &Read, now: Millis, asked: u64) -> ReadOutcome {
         match self {
+            // As for a lock, a leader tries again after the next change of its state, and a follower leaves the read to the leader.
+            Machine::Shard(shard) if shard.keyspace.is_unloaded => ReadOutcome::Locked,
             Machine::Shard(shard) => shard.read(read, now, asked),
             Machine::Coordinator(coordinator) => coordinator.read(read),
         }

@@ -411,14 +411,10 @@ impl Request {
         matches!(self.body, Body::Finish(_)) || self.commands().iter().any(Command::amplifies)
     }
 
-    /// Upper estimate of the bytes that the request adds to keys and values, without those that its commands claim when they run.
+    /// Upper estimate of the bytes that the request adds to keys and values, without those that its commands claim when they run. Keys
+    /// that arrive from another shard are only copies, so they neither wait for evictions nor cause refusals.
     #[must_use]
     pub fn growth(&self) -> u64 {
-        if let Body::Slots(step) = &self.body
-            && step.is_import()
-        {
-            return step.weight() as u64;
-        }
         let growing = self.commands().iter().filter(|command| command.grows());
         growing.map(growth).sum()
     }

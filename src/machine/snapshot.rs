@@ -372,6 +372,8 @@ fn write_slot<E>(
 pub struct Thaw {
     buffer: Vec<u8>,
     versioned: bool,
+    /// See [`Thaw::without_keys`].
+    drops_keys: bool,
     head: Option<Head>,
     coordinator: Option<Coordinator>,
     keyspace: Keyspace,
@@ -389,6 +391,15 @@ pub struct Thaw {
 }
 
 impl Thaw {
+    /// Decodes the keys, but keeps none. That checks a snapshot in little memory.
+    #[must_use]
+    pub fn without_keys() -> Thaw {
+        Thaw {
+            drops_keys: true,
+            ..Thaw::default()
+        }
+    }
+
     /// Takes the next bytes.
     ///
     /// # Errors
@@ -425,6 +436,7 @@ impl Thaw {
                 }
                 Section::Uses(uses) => self.uses = uses,
                 Section::Captured(section) => self.keyspace.queues.load(section)?,
+                Section::Keys(_) | Section::More(_) if self.drops_keys => {}
                 Section::Keys(keys) => {
                     let uses = std::mem::take(&mut self.uses);
                     self.keyspace.load(self.database, &remembered_keys(keys), &uses)?;

@@ -1,8 +1,5 @@
-//! What the memory limit (`cluster/memory/mod.rs`) needs from consensus: [`Admission`] decides whether writes fit, [`Backpressure`] holds
-//! them back while keys are evicted, and [`Used`] counts the bytes that the node's replicas hold.
-
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+//! What the memory limit (`cluster/memory/mod.rs`) needs from consensus: [`Admission`] decides whether writes fit, and [`Backpressure`]
+//! holds them back while keys are evicted.
 
 use super::proposer::Proposal;
 use quorate_base::GroupId;
@@ -72,39 +69,5 @@ impl Backpressure {
             }
         }
         false
-    }
-}
-
-/// Bytes of the keys and values in all replicas of a node. Clones share the counters.
-#[derive(Debug, Clone, Default)]
-pub struct Used(Arc<Bytes>);
-
-#[derive(Debug, Default)]
-struct Bytes {
-    now: AtomicU64,
-    peak: AtomicU64,
-}
-
-impl Used {
-    #[must_use]
-    pub fn get(&self) -> u64 {
-        self.0.now.load(Ordering::Relaxed)
-    }
-
-    /// The largest value of [`Used::get`] since the node started.
-    #[must_use]
-    pub fn peak(&self) -> u64 {
-        self.0.peak.load(Ordering::Relaxed)
-    }
-
-    /// Records that a replica's size has changed from `before` to `now` bytes.
-    pub(super) fn change(&self, before: u64, now: u64) {
-        let change = now.wrapping_sub(before);
-        let all = self
-            .0
-            .now
-            .fetch_add(change, Ordering::Relaxed)
-            .wrapping_add(change);
-        self.0.peak.fetch_max(all, Ordering::Relaxed);
     }
 }

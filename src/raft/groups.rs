@@ -230,6 +230,7 @@ impl Groups {
             Err(e) => return refused(e.to_string()),
         };
         let name = snapshot.claim.name().to_owned();
+        group.finish_writing().await;
         let installed = group
             .raft()
             .install_full_snapshot(vote, Snapshot { meta, snapshot })

@@ -50,10 +50,11 @@ mod stalled_calls;
 mod state;
 mod timed;
 mod upkeep;
+mod used;
 mod waiter;
 mod watch;
 
-pub use admission::{Admission, Used, Verdict};
+pub use admission::{Admission, Verdict};
 pub use clocks::{ClockVerdict, Clocks};
 pub use confirm::Confirmer;
 pub use disk_space::{DiskLevel, DiskSpace, Need};
@@ -75,6 +76,7 @@ pub use state::outbox::Outbox;
 pub use state::pace::Copying;
 pub use state::slow::{Applied, SlowStep, SlowSteps};
 pub use upkeep::GroupStatus;
+pub use used::Used;
 
 #[cfg(test)]
 mod suite;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::admission::{Admission, Used};
+use super::admission::Admission;
 use super::clocks::Clocks;
 use super::disk_space::DiskSpace;
 use super::gathering::Gathering;
@@ -12,6 +12,7 @@ use super::hibernation::HibernationOptions;
 use super::lease::{LeaseOptions, Leases};
 use super::state::figures::Figures;
 use super::state::shared::{Latest, Shared};
+use super::used::Used;
 use quorate_base::{GroupId, NodeId};
 use quorate_storage::archive::Archive;
 

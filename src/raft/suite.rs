@@ -10,11 +10,11 @@ use openraft::storage::{RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::{EntryPayload, RaftLogReader, RaftSnapshotBuilder, StorageError};
 
-use super::admission::Used;
 use super::entry::Payload;
 use super::log_store::LogStore;
 use super::state::shared::{Latest, Shared};
 use super::state::state_machine::StateMachine;
+use super::used::Used;
 use super::{Entry, TypeConfig, Vote, entry};
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{AttemptId, GroupId, TxnId, codec};
@@ -135,17 +135,23 @@ async fn after_a_failed_write_the_last_snapshot_stays_and_the_next_one_succeeds(
         futures::stream::iter([Ok::<_, std::io::Error>((entry, None))])
     };
     machine.apply(entry(1)).await.expect("applies");
-    let first = machine.write(machine.cut()).await.expect("writes");
+    let first = machine
+        .write(machine.cut().expect("it has its keys"))
+        .await
+        .expect("writes");
     machine.apply(entry(2)).await.expect("applies");
     let (folder, away) = (dir.path().join("snapshots"), dir.path().join("away"));
     std::fs::rename(&folder, &away).expect("the folder can be moved away");
-    let failed = machine.write(machine.cut()).await;
+    let failed = machine.write(machine.cut().expect("it has its keys")).await;
     assert!(failed.is_err(), "{failed:?}");
     assert!(machine.try_create_snapshot_builder(false).await.is_none());
     let current = machine.get_current_snapshot().await.expect("reads");
     assert_eq!(current.expect("a current snapshot").meta, first.meta);
     std::fs::rename(&away, &folder).expect("the folder can be moved back");
-    let second = machine.write(machine.cut()).await.expect("writes");
+    let second = machine
+        .write(machine.cut().expect("it has its keys"))
+        .await
+        .expect("writes");
     let wanted = second.meta.clone();
     machine.offer(second);
     let builder = machine.try_create_snapshot_builder(false).await;

@@ -154,7 +154,8 @@ impl Group {
     /// The state cannot be encoded.
     pub async fn digest(&self) -> io::Result<(u64, u32)> {
         let shared = &self.inner.shared;
-        let (applied, copy) = shared.with(|state| (state.applied, state.machine.freeze()));
+        let frozen = shared.with_loaded(|state| (state.applied, state.machine.freeze()));
+        let (applied, copy) = frozen.await;
         let walk = move || {
             quorate_base::fail_point!("digest-walks");
             copy.digest().map_err(io::Error::other)

@@ -14,7 +14,7 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     Directory::open Store::open open_store( Journal::open Journal::open_with Snapshots::open ProgressFile::open Archive::start \
     Identity::load Identity::find identity.save( store.keep( store.record( .has_journal( .has_watermark( disk.set_aside( \
     journal.read( journal.space() disk.space() .keep_start_reserve( .keep_state( snapshots.create( snapshots.tidy( claim.read( claim.verify( \
-    snapshot::write( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
+    snapshot::write( snapshot::copy( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
     last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
     check_records( check_watermark( open_snapshots( read_directory( intact_store(";
@@ -33,7 +33,7 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("gateway/access/file.rs", "load save"),
     ("host/tls/material.rs", "read"),
     ("raft/halting/mod.rs", "open take"),
-    ("raft/state/snapshot.rs", "write thaw"),
+    ("raft/state/snapshot.rs", "write copy thaw"),
     // They read /proc and /sys, which are in memory.
     ("gateway/observe/process.rs", "*"),
     ("host/cgroups.rs", "*"),

@@ -2,6 +2,7 @@
 //! kernel ends the nodes. The nodes read how much there is from files of the test's. And limits that are raised hold no longer at once.
 
 use std::fs;
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -301,4 +302,93 @@ fn a_node_that_holds_more_than_the_limit_starts_and_lets_keys_be_read_and_delete
     }
     let set = call(&mut client, &["SET", "k0", &value]);
     assert!(set.is_ok(), "there is room again: {set:?}");
+}
+
+#[test]
+fn a_stated_limit_counts_where_the_container_shows_none() {
+    let root = tempfile::tempdir().expect("a directory can be made");
+    left(root.path(), CONTAINER);
+    put(root.path(), "sys/fs/cgroup/node/memory.max", "max\n");
+    let resident = |bytes: u64| {
+        put(
+            root.path(),
+            "proc/self/status",
+            &format!("RssAnon: {} kB\n", bytes >> 10),
+        )
+    };
+    resident(50 * MB);
+    let mut nodes = Nodes::prepare(|config| config.replace("id = 3", "id = 3\ncontainer_memory = \"512mb\""));
+    let launch = Launch {
+        args: vec!["--memory-root".into(), root.path().display().to_string()],
+        ..Launch::default()
+    };
+    nodes.launches.insert(3, launch);
+    nodes.start_all();
+    assert_eq!(info(&mut nodes.client(3), "total_system_memory"), CONTAINER);
+    let mut client = nodes.client(1);
+    assert!(call(&mut client, &["SET", "k", "v"]).is_ok());
+    resident(450 * MB);
+    eventually("writes are refused", TIMEOUT, || {
+        (call(&mut client, &["APPEND", "k", "more"]) == Reply::Error(OOM.into())).then_some(())
+    });
+}
+
+/// Adds a node to a cluster at 97 % of `maxmemory`, and splits its one shard, while a client overwrites keys.
+fn add_a_node_when_nearly_full(policy: &str) {
+    const LIMIT: u64 = 8 * MB;
+    let limits = format!("maxmemory_policy = \"{policy}\"\nmaxmemory = {LIMIT}");
+    let mut nodes = Nodes::start(|config| {
+        let config = config.replace("\nshards = 4", "\nshards = 1");
+        config.replace("# maxmemory = 0", &limits)
+    });
+    let (mut client, value, mut keys) = (nodes.client(2), "v".repeat(8000), 0);
+    // One hash tag has a tenth of the data, and moves with the first slots.
+    let name = |n: usize| {
+        if n < 100 {
+            format!("{{06S}}{n}")
+        } else {
+            format!("k{n}")
+        }
+    };
+    while info(&mut client, "used_memory") < LIMIT / 100 * 96 {
+        for n in keys..keys + 10 {
+            assert!(call(&mut client, &["SET", &name(n), &value]).is_ok());
+        }
+        keys += 10;
+    }
+    let before = info(&mut client, "used_memory");
+    let node = nodes.prepare_newcomer(Ipv4Addr::LOCALHOST.into());
+    let file = nodes.dir.path().join(format!("node-{node}.toml"));
+    let text = fs::read_to_string(&file).expect("it was just written");
+    fs::write(file, text + "container_memory = \"2gb\"\n").expect("it can be written");
+    nodes.start_node(node);
+    assert!(info(&mut nodes.client(node), "total_system_memory") <= 2048 * MB);
+    assert!(call(&mut client, &["QUORATE", "SHARDS", "SET", "2"]).is_ok());
+    let mut next = (0..keys).step_by(37).cycle();
+    eventually("the shard is split", 9 * TIMEOUT, || {
+        for n in next.by_ref().take(50) {
+            let set = call(&mut client, &["SET", &name(n), &value]);
+            assert!(set.is_ok(), "{set:?}");
+        }
+        (nodes.is_at_rest() && nodes.command(&["shards"]).code == Some(0)).then_some(())
+    });
+    assert_eq!(call(&mut client, &["DBSIZE"]), Reply::Int(keys as i64));
+    for node in nodes.members() {
+        let peak = info(&mut nodes.client(node), "used_memory_peak");
+        assert!(
+            peak <= before + before / 100,
+            "node {node}: {peak} bytes, {before} before"
+        );
+    }
+}
+
+#[test]
+fn a_node_that_is_added_to_a_nearly_full_cluster_has_no_write_refused() {
+    add_a_node_when_nearly_full("noeviction");
+}
+
+#[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
+fn a_node_that_is_added_to_a_nearly_full_cache_has_no_key_evicted() {
+    add_a_node_when_nearly_full("allkeys-lru");
 }

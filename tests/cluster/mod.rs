@@ -17,6 +17,7 @@ mod bank;
 mod batches;
 mod blocking;
 mod boundaries;
+mod catching_up;
 mod cluster_port;
 mod command_line;
 mod connections;

@@ -2,7 +2,9 @@
 
 use quorate_base::Millis;
 use quorate_base::limits::{BULK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_SECTION_BYTES};
-use quorate_machine::{Decision, Frozen, Machine, Request, Response, Thaw, Ticket};
+use quorate_machine::{
+    Decision, Frozen, Machine, Moment, Read, ReadOutcome, Request, Response, Thaw, Ticket,
+};
 
 use test_support::talk::*;
 
@@ -267,4 +269,55 @@ fn a_reply_table_larger_than_any_message_can_be_restored() {
     assert!(sections.iter().any(|section| section.len() > FRAME_BYTES_MAX));
     let other = thaw_sections(&sections);
     assert_eq!(other.digest().ok(), talk.machine.digest().ok());
+}
+
+/// Its keys aren't absent, only missing until the snapshot is loaded.
+#[test]
+fn an_unloaded_shard_holds_no_keys_and_answers_no_read() {
+    test_support::mutants::mutate();
+    let mut talk = Talk::shard();
+    talk.run("SET a 1; HSET h f 1; SET soon 1 PX 5000; SWAPDB 0 3; SET a 2");
+    let (time, last_write) = (talk.machine.time(), talk.state().last_write());
+    assert!(!talk.machine.unload().is_empty());
+    assert_eq!(talk.state().bytes(), 0);
+    assert_eq!(
+        (talk.machine.time(), talk.state().last_write()),
+        (time, last_write)
+    );
+    for text in ["GET a", "GET never", "DBSIZE"] {
+        assert_eq!(talk.read(text, &[]), ReadOutcome::Locked, "{text}");
+    }
+    let values = Read::Values {
+        keys: vec!["a".into()],
+        most: u64::MAX,
+    };
+    assert_eq!(talk.machine.read(&values, time, u64::MAX), ReadOutcome::Locked);
+    assert_eq!(talk.machine.read_committed(&values, time), None);
+    assert!(talk.state().copy(Moment::Since(talk.index)).is_none());
+}
+
+#[cfg(any(feature = "mutants", debug_assertions))]
+#[test]
+fn the_mutants_of_snapshots_are_found() {
+    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Snapshots, &["snapshot::an_unloaded"]);
+}
+
+#[test]
+fn a_check_keeps_no_keys_but_finds_a_section_of_them_that_is_damaged() {
+    let mut talk = Talk::shard();
+    talk.run("SET a some-value");
+    let check = |bytes: &[u8]| {
+        let mut thaw = Thaw::without_keys();
+        thaw.take(bytes).and_then(|()| thaw.finish())
+    };
+    let mut bytes = bytes_of(&talk.machine.freeze());
+    let checked = check(&bytes).expect("it is whole");
+    assert!(
+        checked
+            .as_shard()
+            .is_some_and(|shard| shard.keyspace().is_empty())
+    );
+    let value = bytes.windows(10).position(|text| text == b"some-value");
+    bytes[value.expect("the value is there") - 1] += 100;
+    assert!(check(&bytes).is_err(), "the value is longer than its section");
 }

@@ -47,6 +47,8 @@ pub enum Hunt {
     Skewed,
     /// `tests/machine/large_replies.rs`.
     Replies,
+    /// `tests/machine/snapshot.rs`.
+    Snapshots,
     /// `tests/machine/queues.rs`.
     Queues,
     /// `tests/backups/past.rs`.

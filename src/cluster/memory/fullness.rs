@@ -46,21 +46,19 @@ impl Fullness {
 struct Heard {
     report: Fullness,
     at: Instant,
-    /// Memory in use on this node at that time. Changes since then happened there as well.
-    here: u64,
+    /// [`Used::written`] of this node at that time. Its changes since then happened there as well.
+    here: i64,
     /// What this node has freed since the report before, and the other one had not yet. A follower applies a deletion after its leader.
     lag: u64,
 }
 
 impl Heard {
-    fn new(report: Fullness, here: u64, before: Option<&Heard>) -> Heard {
+    fn new(report: Fullness, here: i64, before: Option<&Heard>) -> Heard {
         let lag = before
             .filter(|before| before.at.elapsed() < HEARD_LASTS)
             .map_or(0, |before| {
-                before
-                    .here
-                    .saturating_sub(here)
-                    .saturating_sub(before.report.used.saturating_sub(report.used))
+                let freed = (before.here - here).max(0).cast_unsigned();
+                freed.saturating_sub(before.report.used.saturating_sub(report.used))
             });
         Heard {
             report,
@@ -70,8 +68,9 @@ impl Heard {
         }
     }
 
-    fn by_now(&self, here: u64) -> Fullness {
-        let used = (self.report.used + here).saturating_sub(self.here + self.lag);
+    fn by_now(&self, here: i64) -> Fullness {
+        let used = self.report.used.saturating_add_signed(here - self.here);
+        let used = used.saturating_sub(self.lag);
         Fullness { used, ..self.report }
     }
 }
@@ -150,7 +149,7 @@ impl Fullnesses {
 
     /// The limits that these nodes have reported.
     pub(super) fn of_others<'a>(&self, members: impl Iterator<Item = &'a NodeId>) -> Vec<Fullness> {
-        let here = self.used.get();
+        let here = self.used.written();
         let heard = self.heard.lock();
         let others = members
             .flat_map(|&node| heard.range((node, false)..=(node, true)))
@@ -163,7 +162,7 @@ impl Fullnesses {
     pub(crate) fn hear(&self, node: NodeId, report: Fullness) {
         let mut all = self.heard.lock();
         let key = (node, report.by_machine);
-        let heard = Heard::new(report, self.used.get(), all.get(&key));
+        let heard = Heard::new(report, self.used.written(), all.get(&key));
         all.insert(key, heard);
     }
 

@@ -13,6 +13,8 @@
 //! The allocator keeps much of the memory of deleted keys and reuses it for new ones. So free memory may stay low after
 //! keys are deleted, and still there is room for as many bytes as before. What the process has returned to the system
 //! since then is subtracted.
+//!
+//! Copies of keys whose slots move may borrow half of the reserve. They soon replace the originals, so writes aren't refused for them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -74,7 +76,7 @@ impl Drop for Inner {
 /// State that is kept between measurements.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The largest size of all keys so far, and the size of the process at that time.
+    /// The largest size of all keys so far, with their copies, and the size of the process at that time.
     keys: u64,
     own: u64,
     full: Option<Full>,
@@ -92,17 +94,19 @@ struct Full {
 }
 
 impl Seen {
-    /// The limit for the keys of each node, which take `used` bytes now.
-    fn judge(&mut self, room: Room, used: u64, nodes: u64, evicts: bool) -> u64 {
+    /// The limit for the keys of each node, which take `used` bytes now, and `copies` more while slots move.
+    fn judge(&mut self, room: Room, (used, copies): (u64, u64), nodes: u64, evicts: bool) -> u64 {
         let (reserve, nodes) = (reserve(room.limit), nodes.max(1));
-        if used >= self.keys {
-            (self.keys, self.own) = (used, room.own);
+        if used + copies >= self.keys {
+            (self.keys, self.own) = (used + copies, room.own);
         }
         let given_back = self.own.saturating_sub(room.own) / nodes;
-        let kept = (self.keys - used).saturating_sub(given_back);
+        let kept = (self.keys - used - copies).saturating_sub(given_back);
         // Half, because a write takes more memory than the key: log entries, buffers, fragmentation.
         let half_above = |left: u64| room.free.saturating_sub(left) / 2 / nodes;
-        let bound = used + half_above(reserve).max(kept.min(half_above(reserve / 2)));
+        let without_copies = half_above(reserve.saturating_sub(copies * nodes));
+        let borrowed = kept.max(without_copies).min(half_above(reserve / 2));
+        let bound = used + half_above(reserve).max(borrowed);
         // Hysteresis, or the state would change with every measurement.
         let enough = reserve + self.full.map_or(0, |_| reserve / 8);
         if room.free >= enough {
@@ -190,7 +194,7 @@ impl Guard {
             GUARDS.load(Ordering::Relaxed),
             inner.evicts.load(Ordering::Relaxed),
         );
-        let bound = seen.judge(room, inner.used.get(), nodes, evicts);
+        let bound = seen.judge(room, (inner.used.get(), inner.used.copies()), nodes, evicts);
         let is_full = seen.full.is_some();
         // In messages between nodes, 0 means that there is no limit.
         inner.bound.store(bound.clamp(1, u64::MAX - 1), Ordering::Relaxed);
@@ -243,7 +247,7 @@ mod tests {
             free: free * MB,
             own: own * MB,
         };
-        seen.judge(room, used * MB, 1, evicts) / MB
+        seen.judge(room, (used * MB, 0), 1, evicts) / MB
     }
 
     #[test]
@@ -288,6 +292,29 @@ mod tests {
         assert_eq!(look(54, 150), 190);
         assert_eq!(look(50, 100), 186, "what was deleted counts once");
         assert_eq!(look(60, 300), 300, "they are loaded");
+    }
+
+    #[test]
+    fn copies_of_moving_keys_borrow_from_the_reserve() {
+        for evicts in [false, true] {
+            let mut seen = Seen::default();
+            let mut look = |free: u64, copies: u64| {
+                let room = Room {
+                    limit: 512 * MB,
+                    free: free * MB,
+                    own: (512 - free) * MB,
+                };
+                seen.judge(room, (200 * MB, copies * MB), 1, evicts) / MB
+            };
+            assert_eq!(look(132, 0), 202);
+            assert_eq!(look(116, 16), 202, "as without the move");
+            assert!(
+                look(116, 0) >= 202,
+                "the allocator has kept the originals' memory"
+            );
+            assert!(look(116, 16) >= 202, "the next move uses it");
+            assert!(look(40, 92) <= 200, "half of the reserve is not lent");
+        }
     }
 
     #[test]

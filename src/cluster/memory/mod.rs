@@ -188,6 +188,7 @@ impl Memory {
 
     /// Called ten times a second. Follows the settings, and reports this node's memory.
     pub(crate) fn tend(&self, groups: &[Group], linked: &[NodeId], me: NodeId, router: &Router) {
+        self.inner.used.count_adopted();
         let counted = self.counted();
         for group in groups {
             group.tend(|shard| shard.access().count(counted, (self.inner.clock)()));

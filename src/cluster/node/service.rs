@@ -375,7 +375,9 @@ async fn slots(group: &Group, progress: String) -> Result<PeerReply, GroupError>
 /// What a shard has, after a quorum has confirmed its leader here. Another thread walks over the keys, in a copy.
 async fn holdings(group: Group) -> Result<PeerReply, GroupError> {
     group.confirmed_index().await?;
-    let walk = group.peek(|machine| machine.as_shard().map(Shard::holdings));
+    let walk = group
+        .peek_loaded(|machine| machine.as_shard().map(Shard::holdings))
+        .await;
     let walk = move || Ok(walk.map(|walk| walk()).unwrap_or_default());
     let found = background("quorate-slots", Urgency::Lower, walk).await;
     let found = found.map_err(|e| GroupError::Unknown(e.to_string()))?;

@@ -30,6 +30,15 @@ impl Keyspace {
         self.arriving.iter().map(|(&number, database)| (number, database))
     }
 
+    /// The part of [`Keyspace::bytes`] that arriving keys take.
+    #[must_use]
+    pub fn arriving_bytes(&self) -> u64 {
+        self.arriving
+            .values()
+            .map(|database| self.bytes_of(database))
+            .sum()
+    }
+
     /// The database with this number, for keys from a snapshot.
     pub(super) fn loaded(&mut self, number: u16) -> &mut Database {
         match number {

@@ -51,7 +51,7 @@ impl Machine {
     /// Answers a read for which [`Machine::read`] has just found a lock, on a state that is current. `None`: it has to wait.
     #[must_use]
     pub fn read_committed(&self, read: &Read, now: Millis) -> Option<Seen> {
-        let shard = self.as_shard()?;
+        let shard = self.as_shard().filter(|_| !self.is_unloaded())?;
         let now = now.max(shard.time());
         let scope = read
             .scope()

@@ -69,7 +69,7 @@ impl Shard {
             Moment::Closed(id) => self.is_still(id),
             Moment::Since(index) => self.is_decided(&Scope::All, index),
         };
-        is_now.then(|| self.copied())
+        (is_now && !self.keyspace().is_unloaded).then(|| self.copied())
     }
 
     /// Ends all prepared transactions, and copies the keys: those in `commits` are committed, and the others aborted. `index` is that of

@@ -1,11 +1,12 @@
 //! Receives the snapshots that leaders send to this node.
 //!
 //! ```text
-//!  parts ─▶ disk ─▶ read back into memory ─▶ openraft installs it
+//!  parts ─▶ disk ─▶ read back and decoded ─▶ openraft installs it
 //!    └── full disk, no file descriptor, damage: refused, and the leader sends it again later
 //! ```
 //!
 //! openraft stops the replica if installing a snapshot fails. So everything that can fail is done before openraft gets the snapshot.
+//! The decoded keys aren't kept, because the replica still has its old ones, and may drop those only once openraft has accepted the snapshot.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,6 +20,7 @@ use crate::state::snapshot::{SnapshotHandle, snapshot_name, thaw};
 use crate::{SnapshotMeta, Vote};
 use quorate_base::{GroupId, NodeId};
 use quorate_host::{Urgency, background, blocking};
+use quorate_machine::Thaw;
 use quorate_storage::{SnapshotWriter, Snapshots};
 
 /// A transfer without a new part for this long is given up.
@@ -150,15 +152,16 @@ impl Incoming {
         blocking(move || writer.finish()).await?;
         // While there is a claim, the file isn't deleted.
         let claim = self.snapshots.claim(&name);
-        let read = {
+        // The claim also keeps the file open, so that the second reading needs no new descriptor.
+        let checked = {
             let claim = claim.clone();
-            background("quorate-snapshot", Urgency::Lower, move || thaw(&claim, None)).await
+            background("quorate-snapshot", Urgency::Lower, move || {
+                thaw(&claim, Thaw::without_keys()).map(drop)
+            })
+            .await
         };
-        match read {
-            Ok(thawed) => {
-                let thawed = Some(thawed);
-                Ok(Taken::Whole(vote, meta, SnapshotHandle { claim, thawed }))
-            }
+        match checked {
+            Ok(()) => Ok(Taken::Whole(vote, meta, SnapshotHandle { claim })),
             Err(e) => {
                 self.snapshots.discard(&name);
                 Err(e)

@@ -9,6 +9,7 @@ use super::snapshot::encode;
 use super::state_machine::Cut;
 use crate::group::{Group, GroupError};
 use quorate_host::{Urgency, background};
+use quorate_machine::Machine;
 use quorate_storage::archive::Archive;
 
 /// How long to wait before another try, if a different snapshot is being written or openraft hasn't taken this one yet.
@@ -34,7 +35,14 @@ impl Group {
     pub fn cut_snapshot(&self) -> impl Future<Output = Result<(), String>> + Send + use<> {
         let (group, cut) = (self.clone(), self.inner.machine.cut());
         // In a task of its own, so that the snapshot is finished even if the caller stops waiting.
-        let writing = quorate_host::spawn(async move { group.write_snapshot(cut).await });
+        let writing = quorate_host::spawn(async move {
+            let Some(cut) = cut else {
+                // The snapshot that is being loaded has all that was applied here.
+                group.peek_loaded(|_| ()).await;
+                return Ok(());
+            };
+            group.write_snapshot(cut).await
+        });
         async move { writing.await.unwrap_or_else(|e| Err(e.to_string())) }
     }
 
@@ -85,6 +93,18 @@ impl Group {
         }
     }
 
+    /// Waits until no snapshot is being written. Until then, its frozen state keeps keys in memory that the replica may have dropped.
+    pub(crate) async fn finish_writing(&self) {
+        while self.writes_snapshot() {
+            tokio::time::sleep(AGAIN).await;
+        }
+    }
+
+    /// As [`Group::peek`], for callers that copy keys: waits while the replica loads a snapshot, and so has none.
+    pub async fn peek_loaded<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+        self.inner.shared.with_loaded(|state| look(&state.machine)).await
+    }
+
     /// Reads the current snapshot in the background, and compares it with its checksum.
     ///
     /// # Errors
@@ -124,7 +144,8 @@ impl Group {
             return;
         };
         let frozen = self.inner.shared.with(|state| {
-            let applied = state.applied.filter(|_| !self.inner.shared.gate.has_panicked())?;
+            let is_whole = !self.inner.shared.gate.has_panicked() && !state.machine.is_unloaded();
+            let applied = state.applied.filter(|_| is_whole)?;
             Some((applied.index, state.machine.time(), state.machine.freeze()))
         });
         let Some((index, time, frozen)) = frozen else {

@@ -14,7 +14,6 @@ use super::pace::Pace;
 use super::slow::{Applied, SlowSteps, Timed};
 use super::snapshot::Written;
 use super::syncs::Syncs;
-use crate::admission::Used;
 use crate::clocks::AdvancingTime;
 use crate::disk_space::DiskSpace;
 use crate::gathering::Presence;
@@ -23,12 +22,13 @@ use crate::lease::Leases;
 use crate::members::KnownMembers;
 use crate::reservation::Reservations;
 use crate::state::outbox::Pending;
+use crate::used::{Share, Used};
 use crate::waiter::Waiter;
 use crate::{LogId, StoredMembership};
 use quorate_base::limits::DIGESTS_KEPT;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_host::elsewhere;
-use quorate_machine::{Batch, Digest, Machine, Response, Shard, Ticket, WriteWatch};
+use quorate_machine::{Batch, Digest, Machine, Response, Ticket, WriteWatch};
 use quorate_storage::archive::Archive;
 
 mod applying;
@@ -120,8 +120,8 @@ pub(crate) struct State {
     timed: Option<Timed>,
     pub(super) pending: Pending,
     pub digests: Digests,
-    /// Bytes of keys and values, as last reported to `used`.
-    bytes: u64,
+    /// As last reported to `used`. It stays while a snapshot is loaded, so that no other shard takes the memory.
+    share: Share,
 }
 
 impl State {
@@ -251,7 +251,7 @@ impl Shared {
             timed: None,
             pending: Pending::default(),
             digests: Digests::default(),
-            bytes: 0,
+            share: Share::default(),
         };
         Shared {
             group,
@@ -280,16 +280,27 @@ impl Shared {
     }
 
     fn add_up(&self, state: &mut State) {
-        let bytes =
-            state.machine.as_shard().map_or(0, Shard::used_memory) + state.machine.session_figures().bytes;
-        if bytes != state.bytes {
-            self.used.change(state.bytes, bytes);
-            state.bytes = bytes;
-        }
+        let share = Share::of(&state.machine);
+        self.used.apply(std::mem::replace(&mut state.share, share), share);
     }
 
     pub(crate) fn with<T>(&self, f: impl FnOnce(&mut State) -> T) -> T {
         f(&mut self.state.lock())
+    }
+
+    /// As [`Shared::with`], but waits while the state has no keys because a snapshot is being loaded.
+    pub(crate) async fn with_loaded<T>(&self, f: impl FnOnce(&State) -> T) -> T {
+        let mut applied = self.watch_applied();
+        loop {
+            {
+                let state = self.state.lock();
+                if !state.machine.is_unloaded() {
+                    return f(&state);
+                }
+            }
+            // Can't fail, because `self` has the sender.
+            let _ = applied.changed().await;
+        }
     }
 
     /// Calls `look` with the state, the index of its last entry, and `work`. If that takes long, it gets a copy of the state in another thread, so
@@ -400,7 +411,12 @@ impl Shared {
         state.membership = membership;
         state.bytes_since_snapshot = 0;
         state.digests.changed = true;
-        self.add_up(&mut state);
+        // The replica may have been removed while the snapshot was loaded.
+        if !*self.is_retired.borrow() {
+            let share = Share::of(&state.machine);
+            self.used
+                .replace(std::mem::replace(&mut state.share, share), share);
+        }
         self.latest.note(state.machine.time());
         drop(state);
         self.applied.send_replace(applied.map_or(0, |id| id.index));

@@ -6,15 +6,13 @@ use crate::SnapshotMeta;
 use quorate_base::codec::CodecError;
 use quorate_host::random_u64;
 use quorate_machine::{Frozen, Machine, Thaw};
-use quorate_storage::{Claim, SnapshotWriter, Snapshots};
+use quorate_storage::{Claim, Snapshots};
 
 const READ_BYTES: usize = 256 << 10;
 
 /// A finished snapshot on this node's disk. It isn't deleted while the handle exists.
 pub(crate) struct SnapshotHandle {
     pub claim: Claim,
-    /// The decoded state, if the snapshot was already read.
-    pub thawed: Option<Thawed>,
 }
 
 impl fmt::Debug for SnapshotHandle {
@@ -70,10 +68,18 @@ impl From<CodecError> for WriteError {
     }
 }
 
-/// Reads a whole snapshot into memory. With a writer, also copies it there.
-pub(crate) fn thaw(claim: &Claim, mut copy: Option<&mut SnapshotWriter>) -> io::Result<Thawed> {
+/// Copies a snapshot of another directory.
+pub(crate) fn copy(claim: &Claim, snapshots: &Snapshots, name: &str) -> io::Result<u64> {
+    let (mut reader, mut writer) = (claim.read()?, snapshots.create(name)?);
+    while let Some(bytes) = reader.next(READ_BYTES)? {
+        writer.write(&bytes)?;
+    }
+    writer.finish()
+}
+
+/// Reads a whole snapshot into `thaw`.
+pub(crate) fn thaw(claim: &Claim, mut thaw: Thaw) -> io::Result<Thawed> {
     let mut reader = claim.read()?;
-    let mut thaw = Thaw::default();
     let bad = |e| {
         io::Error::new(
             io::ErrorKind::InvalidData,
@@ -82,7 +88,6 @@ pub(crate) fn thaw(claim: &Claim, mut copy: Option<&mut SnapshotWriter>) -> io::
     };
     while let Some(bytes) = reader.next(READ_BYTES)? {
         thaw.take(&bytes).map_err(bad)?;
-        copy.as_mut().map_or(Ok(()), |writer| writer.write(&bytes))?;
     }
     Ok(Thawed {
         machine: thaw.finish().map_err(bad)?,

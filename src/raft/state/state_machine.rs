@@ -3,6 +3,8 @@
 //! openraft stops a replica at the first error of its state machine. So whatever may fail for a while, for example because a disk is
 //! full, happens before openraft is involved. [`StateMachine::write`] writes a snapshot to disk, and openraft only gets finished ones. A
 //! snapshot from a leader is read back before openraft is asked to install it (`links/incoming.rs`).
+//!
+//! A replica drops its keys before it loads those of a snapshot. Otherwise it would need twice their memory to catch up.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -16,13 +18,13 @@ use tokio::time::Instant;
 
 use super::next_size::memory_of;
 use super::shared::{Retry, Shared};
-use super::snapshot::{self, SnapshotHandle, Written, snapshot_name, thaw};
+use super::snapshot::{self, SnapshotHandle, Thawed, Written, snapshot_name, thaw};
 use crate::format;
 use crate::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
 use quorate_base::limits::LONG_WORK_ITEMS;
-use quorate_host::{Urgency, background, blocking, free};
-use quorate_machine::Frozen;
-use quorate_storage::{Journal, Record, SnapshotWriter, Snapshots};
+use quorate_host::{Urgency, background, blocking, elsewhere, free, is_shortage};
+use quorate_machine::{Frozen, Thaw};
+use quorate_storage::{Claim, Journal, Record, Snapshots};
 
 type OurSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
@@ -103,7 +105,6 @@ impl StateMachine {
     fn handle(&self, name: &str) -> SnapshotHandle {
         SnapshotHandle {
             claim: self.snapshots.claim(name),
-            thawed: None,
         }
     }
 
@@ -121,19 +122,22 @@ impl StateMachine {
         decoded.transpose()
     }
 
-    /// Freezes the current state.
-    pub(crate) fn cut(&self) -> Cut {
+    /// Freezes the current state. `None`: a newer snapshot is being loaded, and the state has no keys.
+    pub(crate) fn cut(&self) -> Option<Cut> {
         let begin = Instant::now();
         let (frozen, memory, meta, since) = self.shared.with(|state| {
+            if state.machine.is_unloaded() {
+                return None;
+            }
             state.writes_snapshot = true;
             let meta = SnapshotMeta {
                 last_log_id: state.applied,
                 last_membership: state.membership.clone(),
             };
             let since = std::mem::take(&mut state.bytes_since_snapshot);
-            (state.machine.freeze(), memory_of(&state.machine), meta, since)
-        });
-        Cut {
+            Some((state.machine.freeze(), memory_of(&state.machine), meta, since))
+        })?;
+        Some(Cut {
             memory,
             frozen,
             meta,
@@ -144,7 +148,7 @@ impl StateMachine {
                 since,
                 done: false,
             },
-        }
+        })
     }
 
     /// Writes a frozen state to disk and makes it the current snapshot, unless there is a newer one.
@@ -290,6 +294,33 @@ impl StateMachine {
         Ok(())
     }
 
+    /// A snapshot from another directory, as in some tests, is copied into this node's.
+    async fn bring_here(&self, claim: Claim) -> io::Result<Claim> {
+        if self.snapshots.holds(&claim) {
+            return Ok(claim);
+        }
+        let (ours, name) = (self.snapshots.clone(), snapshot_name(self.number(), 0));
+        blocking(move || snapshot::copy(&claim, &ours, &name).map(|_| ours.claim(&name))).await
+    }
+
+    /// Reads a snapshot into memory. A shortage of threads or memory may fail a start, but must not end a running replica.
+    async fn load(&self, claim: &Claim) -> io::Result<Thawed> {
+        loop {
+            let claim = claim.clone();
+            let load = blocking(move || {
+                quorate_base::fail_point!("loads-snapshot");
+                thaw(&claim, Thaw::default())
+            });
+            match load.await {
+                Err(e) if is_shortage(&e) && self.shared.gate.replays_for().is_none() => {
+                    tracing::warn!(group = %self.shared.group, "cannot load a snapshot: {e}. The node will try again");
+                    tokio::time::sleep(RETRY_MIN).await;
+                }
+                loaded => return loaded,
+            }
+        }
+    }
+
     /// Deletes the replica's log and its snapshots, also one that is still being written. openraft has ended.
     pub(crate) async fn retire(&self) -> io::Result<()> {
         let mut is_removed = self.publishing.lock().await;
@@ -391,7 +422,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn get_snapshot_builder(&mut self) -> Builder {
-        Builder::Write(self.clone(), Some(self.cut()))
+        Builder::Write(self.clone(), self.cut())
     }
 
     async fn install_snapshot(
@@ -399,23 +430,13 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotHandle,
     ) -> Result<(), io::Error> {
-        let SnapshotHandle { claim, thawed } = snapshot;
-        let (name, thawed) = if let Some(thawed) = thawed {
-            (claim.name().to_owned(), thawed)
-        } else {
-            let (ours, group) = (self.snapshots.clone(), self.number());
-            blocking(move || {
-                // A snapshot from another directory, as in some tests, is copied into this node's.
-                let copy = (!ours.holds(&claim)).then(|| snapshot_name(group, 0));
-                let mut writer = copy.as_ref().map(|name| ours.create(name)).transpose()?;
-                let thawed = thaw(&claim, writer.as_mut())?;
-                writer.map(SnapshotWriter::finish).transpose()?;
-                Ok((copy.unwrap_or_else(|| claim.name().to_owned()), thawed))
-            })
-            .await
-            .inspect_err(|e| drop(self.unreadable.set(e.to_string())))?
-        };
-        self.publish(&name, meta).await?;
+        let claim = self.bring_here(snapshot.claim).await?;
+        let old = self.shared.with(|state| state.machine.unload());
+        // From here on there is no way back to the old state, except by a restart. That starts from this snapshot.
+        self.publish(claim.name(), meta).await?;
+        elsewhere(async move { drop(old) }).await;
+        let thawed = self.load(&claim).await;
+        let thawed = thawed.inspect_err(|e| drop(self.unreadable.set(e.to_string())))?;
         let sizes = (thawed.bytes, memory_of(&thawed.machine));
         self.shared
             .with(|state| (state.snapshot_bytes, state.snapshot_memory) = sizes);

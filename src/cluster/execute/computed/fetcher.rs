@@ -254,11 +254,12 @@ impl Fetcher {
             match self.router.live_replica(GroupId::Shard(shard)) {
                 Some(group) => {
                     caught_up(&group, version, deadline).await?;
-                    let version = group.peek(|machine| {
+                    let copied = group.peek_loaded(|machine| {
                         let shard = machine.as_shard()?;
                         whole.add_shard(shard.keyspace());
                         Some(shard.last_write())
                     });
+                    let version = timeout_at(deadline, copied).await.map_err(|_| lags(&group))?;
                     let version = version.unwrap_or_default();
                     whole.touched.push(Condition::Whole { version });
                 }
@@ -359,13 +360,14 @@ async fn caught_up(group: &Group, version: u64, deadline: Instant) -> Result<()>
             }
         }
     };
-    let late = |_| {
-        Error::Unavailable(format!(
-            "timed out waiting for the local replica of {} to catch up",
-            group.id()
-        ))
-    };
-    timeout_at(deadline, wait).await.map_err(late)
+    timeout_at(deadline, wait).await.map_err(|_| lags(group))
+}
+
+fn lags(group: &Group) -> Error {
+    let id = group.id();
+    Error::Unavailable(format!(
+        "timed out waiting for the local replica of {id} to catch up"
+    ))
 }
 
 fn values_of(keys: &[Bytes], most: u64) -> Read {

@@ -368,7 +368,10 @@ impl Mover {
 
     /// Looks at the shard that gives the slots.
     fn look<T>(&self, look: impl FnOnce(&Shard) -> T) -> Result<T, Halt> {
-        let seen = self.group.peek(|machine| machine.as_shard().map(look));
+        // Only a follower loads a snapshot.
+        let seen = self
+            .group
+            .peek(|machine| machine.as_shard().filter(|_| !machine.is_unloaded()).map(look));
         seen.ok_or(Halt::Deposed)
     }
 

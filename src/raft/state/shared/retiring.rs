@@ -1,6 +1,7 @@
 //! The end of a replica's state, when the replica is removed and the node goes on.
 
 use super::Shared;
+use crate::used::Share;
 use quorate_host::{Urgency, background};
 use quorate_machine::Machine;
 
@@ -9,8 +10,8 @@ impl Shared {
     /// replica: until then somebody may read it, and must not find it empty.
     pub(crate) fn retire(&self) {
         let mut state = self.state.lock();
-        self.used.change(state.bytes, 0);
-        state.bytes = 0;
+        self.used
+            .replace(std::mem::take(&mut state.share), Share::default());
         let proposed = std::mem::take(&mut state.proposed);
         let parked = std::mem::take(&mut state.parked);
         // Under the lock, so that no long entry is counted after this.
