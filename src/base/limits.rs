@@ -35,10 +35,6 @@ pub const COMMAND_NAMES_MAX: usize = 1024;
 pub const COMMAND_BYTES_MAX: usize = 72 << 20;
 /// A command or `MULTI` queue above this size counts as large.
 pub const LARGE_BYTES: usize = 1 << 20;
-/// Large commands that a node receives at the same time, all together. Further clients have to wait.
-pub const LARGE_COMMANDS_BYTES_MAX: usize = 2 * COMMAND_BYTES_MAX;
-/// Large `MULTI` queues of a node, all together.
-pub const LARGE_QUEUES_BYTES_MAX: usize = 512 << 20;
 /// An inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// A memcached command line that asks for many keys.
@@ -72,8 +68,6 @@ pub const SCAN_PAGE_BYTES_MAX: usize = 16 << 20;
 pub const COPY_PART_BYTES: usize = 512 << 10;
 /// How much of such a part one message between nodes carries.
 pub const COPY_MESSAGE_BYTES: usize = 8 << 20;
-/// Commands that a session reads from its socket at once.
-pub const BURST_COMMANDS_MAX: usize = 1024;
 /// Bytes that a session reads from its socket at once, unless a single command is larger.
 pub const BURST_BYTES_MAX: usize = 1 << 20;
 
@@ -87,14 +81,8 @@ pub const THREADS_PER_COORDINATOR: usize = 8;
 /// Keys, arguments or commands beyond which work counts as long. It takes milliseconds, so another thread does it.
 pub const LONG_WORK_ITEMS: usize = 2048;
 
-/// Requests in one log entry.
-pub const BATCH_REQUESTS_MAX: usize = 1024;
 /// Once its requests reach this size, a log entry is complete. A larger request gets an entry of its own.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Log entries that a group's proposer has in flight if disks or links are slow.
-pub const BATCHES_IN_FLIGHT_MAX: usize = 8;
-/// Requests that wait for a group's proposer or reader.
-pub const GROUP_QUEUE_MAX: usize = 8192;
 /// One encoded log entry. A request that needs a larger one is refused.
 pub const ENTRY_BYTES_MAX: usize = 176 << 20;
 /// One message between nodes.
@@ -104,10 +92,6 @@ pub const FRAME_BYTES_MAX: usize = 192 << 20;
 pub const FRAGMENT_BYTES: usize = 640 << 10;
 /// TCP connections between two nodes.
 pub const LINK_CONNECTIONS_MAX: u8 = 8;
-/// Messages that wait for one of them.
-pub const LINK_QUEUE_MAX: usize = 16 << 10;
-/// Log entries in one append to a follower.
-pub const APPEND_ENTRIES_MAX: u64 = 512;
 /// Log entries in one append to a follower, in bytes. At least one entry is always sent.
 pub const APPEND_BYTES_MAX: usize = 4 << 20;
 /// Part of a snapshot in one message between nodes.
@@ -116,20 +100,11 @@ pub const SNAPSHOT_FRAME_BYTES: usize = 512 << 10;
 pub const SNAPSHOT_SECTION_BYTES: usize = 1 << 20;
 /// One value in a snapshot's sled database. sled would store larger ones as separate files.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 6 << 10;
-/// Once its records reach this size, a journal frame is complete.
-pub const JOURNAL_FRAME_BYTES: usize = 2 << 20;
 /// One journal segment. A larger frame gets a segment of its own.
 pub const JOURNAL_SEGMENT_BYTES: u64 = 4 << 20;
-/// Spare journal segments, so that votes and the ends of transactions can still be written on a full disk.
-pub const JOURNAL_FREE_SEGMENTS_MAX: usize = 4;
-/// The journal may take twice the size of its live entries plus this. Beyond that, the live records of its
-/// oldest segment are written again at the head, and the segment is reused.
-pub const JOURNAL_SLACK_BYTES: u64 = 16 << 20;
 /// A node's log entries in memory. Older ones are read back from the journal, for example for a follower that
 /// is behind.
 pub const JOURNAL_MEMORY_BYTES: usize = 8 << 20;
-/// Operations that wait for a node's flusher.
-pub const JOURNAL_QUEUE_MAX: usize = 64 << 10;
 
 /// Free disk space below which a node refuses clients' writes: this fraction of the disk, at least `MIN` and
 /// at most `MAX`, plus what the largest of its next snapshots may take, and what the other groups have grown by.
@@ -137,18 +112,8 @@ pub const DISK_RESERVE_SHARE: u64 = 16;
 pub const DISK_RESERVE_BYTES_MIN: u64 = 16 << 20;
 pub const DISK_RESERVE_BYTES_MAX: u64 = 256 << 20;
 
-/// Requests that wait for locks in one shard.
-pub const PARKED_MAX: usize = 64 << 10;
-/// Prepared transactions in one shard.
-pub const PREPARED_MAX: usize = 64 << 10;
 /// Slots that are about to move to another shard, or to be backed up, refuse writes for at most this long, in replicated time.
 pub const CLOSED_MS_MAX: u64 = 5000;
-/// Transactions that one coordinator leader runs or queues.
-pub const TXNS_ACTIVE_MAX: usize = 64 << 10;
-/// State other than keys that a group's digest covers. Hashing this much takes a few milliseconds.
-pub const DIGEST_REST_BYTES_MAX: usize = 8 << 20;
-/// Digests that a replica keeps of one group, for comparison with replicas that are behind.
-pub const DIGESTS_KEPT: usize = 16;
 /// Rows of one group in `TXN LIST`. The rest is only counted.
 pub const LISTED_ROWS_MAX: usize = 256;
 /// Entries under `waits-for` in one row of `TXN LIST`. The rest is only counted.
@@ -162,23 +127,16 @@ pub const TXN_WAIT_MS_MAX: u64 = 60_000;
 pub const CLOCK_OFF_MS: i64 = 10_000;
 /// How far the time of a script may be ahead of a node's or a shard's time: as far as two clocks may differ.
 pub const SCRIPT_TIME_AHEAD_MS: u64 = 2 * CLOCK_OFF_MS.unsigned_abs();
-/// Keys removed by one expiry entry in the log.
-pub const EXPIRE_KEYS_MAX: usize = 512;
 /// Delayed entries that one `XPROMOTE` adds, or dead letters that one transaction moves, and about their bytes. Logged commands depend on
 /// these.
 pub const CHORE_ENTRIES_MAX: usize = 512;
 pub const CHORE_BYTES: usize = 1 << 20;
 /// Keys that a node samples for one round of eviction.
 pub const EVICT_SAMPLE_KEYS_MAX: usize = 16 << 10;
-/// Reads that a replica reports to the others in one log entry, and the bytes of their keys. It leaves out further ones.
-pub const REPORTED_READS_MAX: usize = 4 << 10;
-pub const REPORTED_READS_BYTES_MAX: usize = 256 << 10;
 /// Part of the machine's or container's memory that keys leave free: a 32nd, but at least and at most this much. On
 /// machines with less than 384 MiB it is a third.
 pub const MEMORY_RESERVE_BYTES_MIN: u64 = 128 << 20;
 pub const MEMORY_RESERVE_BYTES_MAX: u64 = 512 << 20;
-/// Runs of a command that reads first (such as `RENAME` over shards) when conflicts make it start again.
-pub const OPTIMISTIC_TRIES_MAX: u32 = 64;
 /// How long writes wait at most for a transaction that has lost against them again and again.
 pub const RESERVED_MS_MAX: u64 = 5_000;
 /// How long before its time a gateway sends a commit that needs a log entry with that time.
@@ -186,33 +144,15 @@ pub const TIMED_EARLY_MS: u64 = 500;
 /// Values up to this size may be read from a shard's leader on another node although there is a replica here. For larger ones, the gateway
 /// waits until its own replica has caught up.
 pub const SMALL_VALUES_BYTES: u64 = 32 << 10;
-/// Keys whose values a gateway keeps for a moment after it has committed them. Batches with more keys keep none.
-pub const RECENT_KEYS_MAX: usize = 8192;
-/// Large values that wait for the thread that frees them. Further ones get threads of their own.
-pub const GARBAGE_QUEUE_MAX: usize = 1024;
-/// Scripts that a node runs at the same time. Others wait.
-pub const SCRIPTS_RUNNING_MAX: usize = 8;
 /// Memory of one script's interpreter.
 pub const SCRIPT_MEMORY_BYTES_MAX: usize = 128 << 20;
-/// Compiled scripts that an interpreter keeps.
-pub const SCRIPTS_COMPILED_MAX: usize = 256;
 /// Longest run of a script, unless `lua-time-limit` is set.
 pub const SCRIPT_MS_MAX: u64 = 5_000;
-/// Scripts that a node knows by SHA1, all together. Above it, scripts that came with `EVAL` are forgotten, the oldest
-/// first.
-pub const SCRIPTS_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory of a known script besides its text.
 pub const SCRIPT_COST: usize = 256;
-/// All function libraries together, with the functions that they register.
-pub const FUNCTIONS_BYTES_MAX: usize = 16 << 20;
-/// All users together, with their rules.
-pub const USERS_BYTES_MAX: usize = 4 << 20;
-/// Change feeds in a cluster, the prefixes of each, and the length of a prefix or a feed's key.
-pub const FEEDS_MAX: usize = 32;
+/// The prefixes of a change feed, and the length of a prefix or a feed's key.
 pub const FEED_PREFIXES_MAX: usize = 64;
 pub const FEED_PREFIX_BYTES_MAX: usize = 1024;
-/// The changes that wait in one shard for one feed. Beyond that the feed ends.
-pub const CAPTURED_BYTES_MAX: usize = 128 << 20;
 /// The replication stream that is kept for Redis replicas which are behind or disconnected.
 pub const BACKLOG_BYTES: u64 = 256 << 20;
 /// The changes that are read from a shard at once.
@@ -223,51 +163,24 @@ pub const FEED_ENTRY_BYTES: usize = 1 << 20;
 pub const FUNCTION_LOAD_MS_MAX: u64 = 2_000;
 /// Longest time to load all libraries of one `FUNCTION RESTORE`.
 pub const FUNCTIONS_RESTORE_MS_MAX: u64 = 20_000;
-/// Locks of one connection that are released when it ends (`LOCK … SESSION`): their number, and the size of their names and owners. The
-/// oldest ones beyond that end with their leases.
-pub const SESSION_LOCKS_MAX: usize = 1024;
-pub const SESSION_LOCKS_BYTES_MAX: usize = 256 << 10;
-/// Names of all channels and patterns that the clients of a node are subscribed to. Each client counts.
-pub const LISTENED_BYTES_MAX: usize = 256 << 20;
 /// Approximate memory of a subscription besides the name.
 pub const LISTENED_COST: usize = 192;
-/// Channels whose messages may have been lost, in one note. With more, or with a longer name, all channels count.
-pub const NOTED_CHANNELS_MAX: usize = 1024;
+/// A channel in a note of messages that may have been lost. With a longer name, all channels count.
 pub const NOTED_CHANNEL_BYTES_MAX: usize = 1024;
 /// Longest name of a client, and longest name and version of its library.
 pub const CLIENT_NAME_BYTES_MAX: usize = 4 << 10;
-/// Messages that a subscriber may leave unread before it is disconnected: their number, and their size.
-pub const PUSHES_MAX: usize = 64 << 10;
-pub const PUSHES_BYTES_MAX: usize = 32 << 20;
-/// Keys of one shard that a node tracks for its clients' caches (`CLIENT TRACKING`).
-pub const TRACKED_KEYS_MAX: usize = 1_000_000;
-/// Keys that a node tracks for its clients' caches, with their clients. Beyond it some are dropped, and their
-/// clients are told to invalidate them.
-pub const TRACKED_BYTES_MAX: usize = 256 << 20;
-/// Different key prefixes that the clients of a node track.
-pub const TRACKED_PREFIXES_MAX: usize = 4096;
-/// Recent writes that a node remembers for clients which don't want to be notified of their own (`NOLOOP`).
-pub const TRACKED_WRITES_MAX: usize = 64 << 10;
 /// Longest `WAIT`. A timeout of 0 means this long.
 pub const WAIT_MS_MAX: u64 = 60_000;
 /// Longest wait in one request to a leader during `WAIT`. After it, the leader may have changed and is looked
 /// up again.
 pub const WAIT_STEP_MS: u64 = 1_000;
-/// Entries in the slow log, whatever `slowlog-max-len` says.
-pub const SLOWLOG_LEN_MAX: usize = 16 << 10;
 /// Arguments of a command that the slow log keeps, and the length of each.
 pub const SLOWLOG_ARGS_MAX: usize = 32;
 pub const SLOWLOG_ARG_BYTES_MAX: usize = 128;
 /// Requests to groups that are remembered for one command, so that the slow log can tell where its time went.
 pub const SENT_MAX: usize = 16;
-/// Slow steps of requests that a node remembers, so that gateways can ask for them.
-pub const SLOW_STEPS_MAX: usize = 2048;
 /// Slow commands whose steps a gateway asks for at once.
 pub const EXPLAINED_MAX: usize = 128;
-/// Samples that `LATENCY` keeps for each kind of event.
-pub const LATENCY_SAMPLES_MAX: usize = 160;
-/// Error codes that `INFO errorstats` counts separately.
-pub const ERROR_KINDS_MAX: usize = 128;
 /// Longest error code that is counted separately. Longer ones count as `ERR`.
 pub const ERROR_KIND_BYTES_MAX: usize = 32;
 /// Longest `DEBUG SLEEP`.
@@ -278,9 +191,7 @@ pub const DEBUG_DIGEST_KEYS_MAX: usize = 1 << 20;
 pub const CONNECTIONS_MAX: usize = 10_000;
 /// Connections that wait to be accepted. The kernel's limit `net.core.somaxconn` may be lower.
 pub const LISTEN_BACKLOG: u32 = 4096;
-/// Connections to one port that are in their TLS handshake, or prove that they come from a node. A new one replaces the
-/// oldest. Fewer if the process may have few open files, but always [`CHECKS_MIN`].
-pub const CHECKS_MAX: usize = 1024;
+/// The lowest value of [`CHECKS_MAX`](crate::bounds::CHECKS_MAX), however few files the process may open.
 pub const CHECKS_MIN: usize = 16;
 /// File descriptors of a node that are reserved for its journal, snapshots, peers and admin port.
 pub const FILES_RESERVED: usize = 128;
@@ -290,11 +201,6 @@ pub const FILES_LEFT_BY_CLIENTS: usize = 64;
 pub const FILES_LEFT_BY_ADMIN: usize = 48;
 /// File descriptors that must stay free after a new connection to the peer port. Storage needs about ten.
 pub const FILES_LEFT_BY_PEERS: usize = 32;
-/// Output buffer of one client. While it is full, nothing more is read from the client.
-pub const OUTPUT_BYTES_MAX: usize = 256 << 20;
-/// Output buffers of all clients of a node together. Above it, nothing more is read from clients that have
-/// unsent replies.
-pub const OUTPUTS_BYTES_MAX: usize = 512 << 20;
 
 const _: () = assert!(COMMAND_BYTES_MAX > BULK_BYTES_MAX + MEMCACHED_LINE_BYTES_MAX);
 const _: () =
@@ -308,8 +214,6 @@ const _: () = assert!(TXN_BYTES_MAX + WATCHED_BYTES_MAX + WATCHED_KEYS_MAX * 32 
 const _: () = assert!(2 * WORK_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + PIPELINE_REPLIES_BYTES < FRAME_BYTES_MAX);
-// A client that sends a whole transaction before it reads anything still gets all replies.
-const _: () = assert!(OUTPUT_BYTES_MAX > REPLIES_BYTES_MAX && OUTPUTS_BYTES_MAX >= OUTPUT_BYTES_MAX);
 const _: () = assert!(FILES_RESERVED > FILES_LEFT_BY_CLIENTS && FILES_LEFT_BY_CLIENTS > FILES_LEFT_BY_ADMIN);
 const _: () = assert!(FILES_LEFT_BY_ADMIN > FILES_LEFT_BY_PEERS);
 // A nearly full page may get one more key and value.
@@ -318,8 +222,4 @@ const _: () = assert!(COPY_PART_BYTES < COPY_MESSAGE_BYTES && COPY_MESSAGE_BYTES
 const _: () = assert!(SNAPSHOT_FRAME_BYTES < FRAGMENT_BYTES);
 const _: () = assert!(ENTRY_BYTES_MAX + APPEND_BYTES_MAX < FRAME_BYTES_MAX);
 const _: () = assert!(SNAPSHOT_FRAME_BYTES > SNAPSHOT_CHUNK_BYTES && SNAPSHOT_FRAME_BYTES < FRAME_BYTES_MAX);
-const _: () = assert!(JOURNAL_SLACK_BYTES >= 2 * JOURNAL_SEGMENT_BYTES);
 const _: () = assert!(JOURNAL_MEMORY_BYTES >= 2 * APPEND_BYTES_MAX);
-const _: () = assert!(BURST_COMMANDS_MAX <= BATCH_REQUESTS_MAX);
-// A burst of small commands is not long work.
-const _: () = assert!(LONG_WORK_ITEMS > BURST_COMMANDS_MAX);

@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use quorate_base::bounds::SCRIPT_PROFILES_MAX;
 use quorate_machine::Command;
 use quorate_machine::commands::Eval;
 
-/// Most scripts that are remembered. Then all are forgotten.
-const SCRIPTS_MAX: usize = 1024;
 /// Longer names of functions aren't remembered.
 const NAME_BYTES_MAX: usize = 256;
 /// How many runs of a script count as heavy after one that was.
@@ -82,7 +81,7 @@ impl ScriptProfiles {
             let Command::Eval(eval) = command else { continue };
             let name = name(eval);
             if !by_name.contains_key(name) && name.len() <= NAME_BYTES_MAX {
-                if by_name.len() >= SCRIPTS_MAX {
+                if SCRIPT_PROFILES_MAX.is_reached(by_name.len()) {
                     by_name.clear();
                 }
                 by_name.insert(name.to_vec(), (ScriptProfile::default(), 0));

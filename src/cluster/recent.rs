@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use quorate_base::limits::RECENT_KEYS_MAX;
+use quorate_base::bounds::RECENT_KEYS_MAX;
 use quorate_host::free;
 use quorate_machine::key_table::KeyTable;
 use quorate_machine::keyspace::Garbage;
@@ -37,7 +37,7 @@ impl Recent {
         let mut keys = self.keys.lock();
         for (key, stamped) in changes {
             let is_similar = stamped.as_ref().is_some_and(|stamped| stamped.is_similar);
-            let old = match stamped.filter(|_| keys.len() < RECENT_KEYS_MAX) {
+            let old = match stamped.filter(|_| !RECENT_KEYS_MAX.is_reached(keys.len())) {
                 Some(stamped) => keys.insert(key, (stamped, until)),
                 None => keys.remove(&key),
             };

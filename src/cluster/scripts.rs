@@ -18,7 +18,8 @@ use tokio::time::Instant;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::ScriptRequest;
 use crate::rpc::router::Router;
-use quorate_base::limits::{SCRIPT_COST, SCRIPTS_BYTES_MAX, SCRIPTS_RUNNING_MAX};
+use quorate_base::bounds::{SCRIPTS_BYTES_MAX, SCRIPTS_RUNNING_MAX};
+use quorate_base::limits::SCRIPT_COST;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::blocking;
 use quorate_machine::Libraries;
@@ -64,7 +65,7 @@ impl Default for Inner {
             bodies: Mutex::default(),
             running: Mutex::default(),
             runs: AtomicU64::new(0),
-            slots: Semaphore::new(SCRIPTS_RUNNING_MAX),
+            slots: Semaphore::new(SCRIPTS_RUNNING_MAX.get()),
             libraries: Mutex::default(),
         }
     }
@@ -109,7 +110,7 @@ impl Bodies {
 
     /// Forgets scripts that came with `EVAL` until there is room. Returns false if that isn't enough.
     fn make_room(&mut self, cost_of_new: usize) -> bool {
-        while self.bytes + cost_of_new > SCRIPTS_BYTES_MAX {
+        while SCRIPTS_BYTES_MAX.is_exceeded(self.bytes + cost_of_new) {
             let Some(oldest) = self.passing.pop_front() else {
                 return false;
             };
@@ -176,7 +177,7 @@ impl Scripts {
         let name = sha1_hex(body);
         let bodies = self.inner.bodies.lock();
         let is_wanted = bodies.by_name.len() < FEW
-            && bodies.bytes < SCRIPTS_BYTES_MAX / 2
+            && bodies.bytes < SCRIPTS_BYTES_MAX.get() / 2
             && (!bodies.by_name.contains_key(&name) || bodies.passing.contains(&name));
         drop(bodies);
         is_wanted && quorate_script::check(body).is_ok()
@@ -188,6 +189,7 @@ impl Scripts {
 
     /// Waits until fewer than [`SCRIPTS_RUNNING_MAX`] scripts run. The next one may run while its permit is held.
     pub async fn slot(&self) -> Option<SemaphorePermit<'_>> {
+        SCRIPTS_RUNNING_MAX.note_if(self.inner.slots.available_permits() == 0);
         // An error would mean that the semaphore is closed, which it never is.
         self.inner.slots.acquire().await.ok()
     }
@@ -381,7 +383,7 @@ mod tests {
             .learn(&Bytes::from_static(b"return 1"))
             .expect("there is room");
         let text = |n: usize| Bytes::from(format!("return {n}{}", " ".repeat(1 << 20)));
-        let count = SCRIPTS_BYTES_MAX >> 20;
+        let count = SCRIPTS_BYTES_MAX.get() >> 20;
         for n in 0..=count {
             scripts.learn_passing(&n.to_string(), &text(n));
         }
@@ -394,5 +396,16 @@ mod tests {
             "each takes a little more than its text"
         );
         assert!(scripts.find(&kept).is_some() && scripts.find(&count.to_string()).is_none());
+    }
+
+    #[tokio::test]
+    async fn a_script_waits_while_too_many_run() {
+        let scripts = Scripts::default();
+        let mut running = join_all((0..SCRIPTS_RUNNING_MAX.get()).map(|_| scripts.slot())).await;
+        let mut next = Box::pin(scripts.slot());
+        assert!(futures::poll!(&mut next).is_pending());
+        running.pop();
+        assert!(next.await.is_some());
+        SCRIPTS_RUNNING_MAX.assert_reached();
     }
 }

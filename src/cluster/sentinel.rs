@@ -17,12 +17,11 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
+use quorate_base::bounds::SENTINEL_HOSTS_MAX;
 use quorate_base::{GroupId, NodeId};
 
 /// Time for the other nodes to answer. A frozen one delays clients by this much, until its link counts as broken.
 const TIMEOUT: Duration = Duration::from_millis(250);
-/// Beyond so many hosts, the one that has not asked for the longest time is forgotten.
-const HOSTS_MAX: usize = 16 << 10;
 
 /// A node's table of hosts and their masters. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -65,7 +64,7 @@ impl Table {
             host.earlier.insert(host.master);
             host.master = master;
         }
-        if self.hosts.len() > HOSTS_MAX {
+        if SENTINEL_HOSTS_MAX.is_exceeded(self.hosts.len()) {
             let oldest = self.hosts.iter().min_by_key(|(_, host)| host.asked);
             if let Some(oldest) = oldest.map(|(name, _)| name.clone()) {
                 self.hosts.remove(&oldest);
@@ -236,9 +235,10 @@ mod tests {
     #[test]
     fn the_table_is_bounded() {
         let (table, _) = table();
-        for n in 0..=HOSTS_MAX {
+        for n in 0..=SENTINEL_HOSTS_MAX.get() {
             table.vote(&n.to_string(), Some(1));
         }
-        assert_eq!(table.0.lock().hosts.len(), HOSTS_MAX);
+        assert_eq!(table.0.lock().hosts.len(), SENTINEL_HOSTS_MAX.get());
+        SENTINEL_HOSTS_MAX.assert_reached();
     }
 }

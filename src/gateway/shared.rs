@@ -11,7 +11,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::access::doors::Doors;
 use crate::connections::clients::Clients;
-use crate::connections::hang_up::NODE_PARTS_MAX;
 use crate::connections::large::Large;
 use crate::connections::loans::Loans;
 use crate::connections::output::Outputs;
@@ -24,6 +23,7 @@ use crate::observe::latency::Latency;
 use crate::observe::monitors::Monitors;
 use crate::observe::slowlog::Slowlog;
 use crate::observe::stats::Stats;
+use quorate_base::bounds::NODE_READ_AHEAD_PARTS_MAX;
 use quorate_base::{Millis, NodeId};
 use quorate_cluster::ClientPause;
 use quorate_host::tls::Credentials;
@@ -144,7 +144,7 @@ impl Shared {
             alive: Alive::default(),
             pause: Pause::default(),
             large: Large::default(),
-            read_ahead: Arc::new(tokio::sync::Semaphore::new(NODE_PARTS_MAX)),
+            read_ahead: Arc::new(tokio::sync::Semaphore::new(NODE_READ_AHEAD_PARTS_MAX.get())),
             outputs: Arc::default(),
             loans: Arc::default(),
             clients: Clients::default(),

@@ -21,7 +21,8 @@ use tokio::time::{Instant, timeout};
 
 use super::files::{self, Caller};
 use super::net::{Listener, Stream};
-use quorate_base::limits::{CHECKS_MAX, CHECKS_MIN};
+use quorate_base::bounds::{CHECKED_MAX, CHECKS_MAX};
+use quorate_base::limits::CHECKS_MIN;
 
 /// How long a check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,8 +30,6 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(100);
 /// Refusals are logged once in this time.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
-/// Connections that have passed the check and wait for [`Door::accept`].
-const READY_MAX: usize = 64;
 
 /// Checks a connection, and returns the one to use from then on.
 pub(super) type Check = Arc<dyn Fn(Stream) -> BoxFuture<'static, io::Result<Stream>> + Send + Sync>;
@@ -52,7 +51,7 @@ impl Drop for Door {
 impl Door {
     /// Must be called in a runtime.
     pub(super) fn open(listener: Listener, caller: Caller, check: Check) -> Door {
-        let (passed, ready) = mpsc::channel(READY_MAX);
+        let (passed, ready) = mpsc::channel(CHECKED_MAX.get());
         let checks = Checks {
             caller,
             check,
@@ -122,11 +121,12 @@ impl Checks {
 
     fn begin(&self, stream: Stream, from: SocketAddr) {
         // A quarter of the descriptors, so that enough are left for those who have passed.
-        let most = CHECKS_MAX.min(files::clients_max() / 4).max(CHECKS_MIN);
+        let most = CHECKS_MAX.get().min(files::clients_max() / 4).max(CHECKS_MIN);
         let mut under_way = self.under_way.lock();
         while under_way.tasks.len() >= most
             && let Some((_, oldest)) = under_way.tasks.pop_first()
         {
+            CHECKS_MAX.note_reached();
             oldest.abort();
         }
         let number = under_way.next;
@@ -143,8 +143,11 @@ impl Checks {
     async fn check(&self, stream: Stream, from: SocketAddr) {
         let checked = timeout(CHECK_TIMEOUT, (self.check)(stream)).await;
         match checked.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
-            // This fails if the node stops.
-            Ok(stream) => drop(self.passed.send((stream, from)).await),
+            Ok(stream) => {
+                CHECKED_MAX.note_if(self.passed.capacity() == 0);
+                // This fails if the node stops.
+                drop(self.passed.send((stream, from)).await);
+            }
             Err(e) => self.complain(from, &e),
         }
     }
@@ -190,7 +193,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn silent_connections_delay_nobody_and_are_given_up() {
-        let (connecting, incoming) = mpsc::channel(CHECKS_MAX);
+        let (connecting, incoming) = mpsc::channel(CHECKS_MAX.get());
         let listener = Listener::Simulated(Arc::new(Incoming(tokio::sync::Mutex::new(incoming))));
         let check: Check = Arc::new(|mut stream: Stream| {
             let speaks = async move { stream.read_u8().await.map(|_| stream) };
@@ -203,7 +206,7 @@ mod tests {
             client
         };
         let mut silent = Vec::new();
-        for _ in 0..=CHECKS_MAX {
+        for _ in 0..=CHECKS_MAX.get() {
             silent.push(connect().await);
         }
         let begun = Instant::now();
@@ -215,8 +218,34 @@ mod tests {
         let oldest = silent[0].read(&mut [0]).await;
         assert_eq!(oldest.expect("it is closed"), 0);
         assert!(begun.elapsed() < CHECK_TIMEOUT, "a newer one has replaced it");
-        let youngest = silent[CHECKS_MAX].read(&mut [0]).await;
+        let youngest = silent[CHECKS_MAX.get()].read(&mut [0]).await;
         assert_eq!(youngest.expect("it is closed"), 0);
         assert!(begun.elapsed() + Duration::from_millis(1) >= CHECK_TIMEOUT);
+        CHECKS_MAX.assert_reached();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn checked_connections_wait_until_they_are_accepted() {
+        let count = CHECKED_MAX.get() + 2;
+        let (connecting, incoming) = mpsc::channel(count);
+        let listener = Listener::Simulated(Arc::new(Incoming(tokio::sync::Mutex::new(incoming))));
+        let door = Door::open(
+            listener,
+            Caller::Client,
+            Arc::new(|stream| async { Ok(stream) }.boxed()),
+        );
+        for _ in 0..count {
+            connecting
+                .send(tokio::io::duplex(64).0)
+                .await
+                .expect("the door is open");
+        }
+        // Time is paused, so this ends when all checks have got as far as they can.
+        tokio::time::sleep(2 * CHECK_TIMEOUT).await;
+        CHECKED_MAX.assert_reached();
+        for _ in 0..count {
+            let accepted = timeout(CHECK_TIMEOUT, door.accept()).await;
+            assert!(matches!(accepted, Ok(Ok(_))));
+        }
     }
 }

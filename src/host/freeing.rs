@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::time::Duration;
 
 use super::{Urgency, background, is_simulated};
-use quorate_base::limits::GARBAGE_QUEUE_MAX;
+use quorate_base::bounds::GARBAGE_QUEUE_MAX;
 
 const NAME: &str = "quorate-free";
 /// The thread's pause after it has freed all that there was. Each commit to a large collection leaves the old one behind, which shares most
@@ -22,6 +22,7 @@ pub fn free(garbage: impl Send + 'static) {
     }
     let queued = QUEUE.get_or_init(start).try_send(Box::new(garbage));
     if let Err(TrySendError::Full(garbage) | TrySendError::Disconnected(garbage)) = queued {
+        GARBAGE_QUEUE_MAX.note_reached();
         crate::spawn(async move {
             let freed = background(NAME, Urgency::Lowest, move || {
                 drop(garbage);
@@ -36,7 +37,7 @@ pub fn free(garbage: impl Send + 'static) {
 
 /// If the thread can't be started, the queue is closed, and each value gets a thread of its own.
 fn start() -> SyncSender<Garbage> {
-    let (queue, queued) = sync_channel(GARBAGE_QUEUE_MAX);
+    let (queue, queued) = sync_channel(GARBAGE_QUEUE_MAX.get());
     let thread = std::thread::Builder::new().name(NAME.into());
     if let Err(e) = thread.spawn(move || run(&queued)) {
         tracing::warn!("the thread that frees large values cannot be started: {e}");
@@ -72,9 +73,10 @@ mod tests {
         // Each witness blocks its thread until it is heard.
         let (tell, told) = sync_channel(0);
         free(Witness(tell.clone()));
-        (0..GARBAGE_QUEUE_MAX).for_each(free);
+        (0..GARBAGE_QUEUE_MAX.get()).for_each(free);
         free(Witness(tell));
         let heard = tokio::task::spawn_blocking(move || told.iter().collect::<Vec<_>>());
         assert_eq!(heard.await.unwrap(), [NAME; 2].map(|name| Some(name.to_owned())));
+        GARBAGE_QUEUE_MAX.assert_reached();
     }
 }

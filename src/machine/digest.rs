@@ -25,8 +25,8 @@ use super::slots::SlotState;
 use super::users::Users;
 use super::{Libraries, Machine, Rules};
 use quorate_base::Millis;
+use quorate_base::bounds::DIGEST_REST_BYTES_MAX;
 use quorate_base::codec::{self, CodecError};
-use quorate_base::limits::DIGEST_REST_BYTES_MAX;
 
 /// The encoded rest is hashed in chunks of this size.
 const CHUNK_BYTES: usize = 4 << 10;
@@ -165,10 +165,10 @@ fn hash_of<T: Serialize>(value: &T) -> Result<u64, CodecError> {
     let mut hashing = Hashing {
         state: 0,
         chunk: Vec::with_capacity(2 * CHUNK_BYTES),
-        left: DIGEST_REST_BYTES_MAX,
+        left: DIGEST_REST_BYTES_MAX.get(),
     };
     let encoded = codec::encode_to(value, &mut hashing);
-    if hashing.left > 0 {
+    if !DIGEST_REST_BYTES_MAX.note_if(hashing.left == 0) {
         encoded?;
     }
     hashing.close_chunk();

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::Response;
 use super::shard::Shard;
-use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_base::{Reply, RequestId};
 
 /// A flag of a function or script, in the order in which `FUNCTION LIST` shows them.
@@ -237,7 +237,7 @@ impl Libraries {
             }
         }
         let bytes: usize = all.values().map(|library| library.weight()).sum();
-        if bytes > FUNCTIONS_BYTES_MAX {
+        if FUNCTIONS_BYTES_MAX.is_exceeded(bytes) {
             return Err(Reply::err(format!(
                 "ERR all libraries together may have {FUNCTIONS_BYTES_MAX} bytes at the most; these would have {bytes}"
             )));

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::unsure::{Recent, Unsure};
 use super::{Rank, Rules};
+use quorate_base::bounds::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_base::database::{name_of, split};
 use quorate_base::events::Events;
-use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 /// A message on a channel.
@@ -239,7 +239,7 @@ impl Notices {
 
     /// Counts the messages as lost if the queue is full. So the messages of one request always fit into an empty queue.
     fn queue(&mut self, messages: Vec<ChannelMessage>) {
-        if self.out.len() >= PUSHES_MAX || self.bytes > PUSHES_BYTES_MAX {
+        if PUSHES_MAX.is_reached(self.out.len()) || PUSHES_BYTES_MAX.is_exceeded(self.bytes) {
             self.lost += messages.len();
             return;
         }

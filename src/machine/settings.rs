@@ -11,10 +11,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use quorate_base::Millis;
+use quorate_base::bounds::SHARD_ACTIONS_MAX;
 
 const AUTO_SHARDS: &str = ".auto-shards";
 const SHARD_ACTIONS: &str = ".shard-actions";
-const SHARD_ACTIONS_MAX: usize = 10;
 
 /// A split, merge or move of slots that the cluster has begun by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -89,9 +89,11 @@ impl StoredSettings {
     /// The change that records a further action.
     #[must_use]
     pub fn adding(&self, action: ShardAction) -> SettingsChange {
+        let earlier = self.shard_actions();
+        SHARD_ACTIONS_MAX.note_if(earlier.len() >= SHARD_ACTIONS_MAX.get());
         let kept = std::iter::once(action)
-            .chain(self.shard_actions())
-            .take(SHARD_ACTIONS_MAX);
+            .chain(earlier)
+            .take(SHARD_ACTIONS_MAX.get());
         let lines: Vec<String> = kept
             .map(|ShardAction { at, shard, text }| format!("{at} {shard} {text}"))
             .collect();
@@ -141,5 +143,6 @@ mod tests {
             (20..30).rev().map(action).collect::<Vec<_>>()
         );
         assert_eq!((stored.auto_shards(), stored.values().len()), (Some(false), 0));
+        SHARD_ACTIONS_MAX.assert_reached();
     }
 }

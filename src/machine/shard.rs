@@ -61,7 +61,7 @@ use super::rules::Rules;
 use super::sessions::Known;
 use super::slots::SlotState;
 use super::writes::Writes;
-use quorate_base::limits::PARKED_MAX;
+use quorate_base::bounds::PARKED_MAX;
 use quorate_base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
 
 /// A prepared transaction: its buffered writes, its scope, which is locked, and its vote.
@@ -415,7 +415,7 @@ impl Shard {
     }
 
     fn park(&mut self, ticket: Ticket, request: Request, scope: Scope) -> Option<Response> {
-        if self.head.parked.len() >= PARKED_MAX {
+        if PARKED_MAX.is_reached(self.head.parked.len()) {
             // Remembered, so that no copy of the request is executed later.
             let response = Response::Refused(Refusal::Full);
             self.remember(request.id, &response);

@@ -7,7 +7,8 @@ use bytes::Bytes;
 
 use super::ChannelMessage;
 use quorate_base::Millis;
-use quorate_base::limits::{NOTED_CHANNEL_BYTES_MAX, NOTED_CHANNELS_MAX};
+use quorate_base::bounds::NOTED_CHANNELS_MAX;
+use quorate_base::limits::NOTED_CHANNEL_BYTES_MAX;
 
 /// A channel is remembered for at least this long after its entry. By then a leader has delivered the message, or told of its failure.
 const WINDOW: Millis = 3000;
@@ -51,7 +52,7 @@ impl Recent {
         if channels.contains(&message.channel) {
             return;
         }
-        if channels.len() >= NOTED_CHANNELS_MAX || message.channel.len() > NOTED_CHANNEL_BYTES_MAX {
+        if NOTED_CHANNELS_MAX.is_reached(channels.len()) || message.channel.len() > NOTED_CHANNEL_BYTES_MAX {
             self.newer.is_all = true;
             return;
         }
@@ -82,10 +83,10 @@ mod tests {
     #[test]
     fn beyond_the_limit_all_channels_count() {
         let mut recent = Recent::default();
-        for n in 0..=NOTED_CHANNELS_MAX {
+        for n in 0..=NOTED_CHANNELS_MAX.get() {
             assert!(!recent.newer.is_all);
             recent.add(&ChannelMessage::new(n.to_string(), ""));
         }
-        assert!(recent.newer.is_all && recent.newer.channels.len() == NOTED_CHANNELS_MAX);
+        assert!(recent.newer.is_all && recent.newer.channels.len() == NOTED_CHANNELS_MAX.get());
     }
 }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::feed::Filter;
+use quorate_base::bounds::USER_CHANGES_KEPT;
 use quorate_base::codec::{self, CodecError};
 
 /// The names of registered feeds begin with this. Those of users have no spaces.
@@ -26,9 +27,6 @@ fn is_feed(name: &[u8]) -> bool {
 fn feed_name(id: u64) -> Bytes {
     format!("{FEED}{id:x}").into()
 }
-
-/// How many changes are recognised if they are logged again.
-const CHANGES_KEPT: usize = 64;
 
 /// A user's rules, each as `ACL SETUSER` takes it. Some have the hashes of passwords, so logs don't show them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -161,7 +159,7 @@ impl Users {
             let since = self.by_name.get(&name).map_or(self.version, |user| user.since);
             self.by_name.insert(name, StoredUser { since, rules });
         }
-        if self.changes.len() >= CHANGES_KEPT {
+        if USER_CHANGES_KEPT.is_reached(self.changes.len()) {
             self.changes.remove(0);
         }
         self.changes.push(change.number);

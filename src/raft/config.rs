@@ -4,7 +4,7 @@ use openraft::{Config, SnapshotPolicy};
 
 use super::options::GroupOptions;
 use quorate_base::GroupId;
-use quorate_base::limits::APPEND_ENTRIES_MAX;
+use quorate_base::bounds::APPEND_ENTRIES_MAX;
 
 pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
     Config {
@@ -12,7 +12,7 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         heartbeat_interval: options.heartbeat_ms,
         election_timeout_min: options.election_min_ms,
         election_timeout_max: options.election_max_ms,
-        max_payload_entries: APPEND_ENTRIES_MAX,
+        max_payload_entries: APPEND_ENTRIES_MAX.get_u64(),
         // Other messages of replication also count as heartbeats.
         heartbeat_min_interval: Some(options.heartbeat_ms / 2),
         // Snapshots depend on the bytes of log, not on the number of entries, so `cluster/upkeep/housekeeping.rs` triggers them.

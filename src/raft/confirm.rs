@@ -28,7 +28,7 @@ use super::links::wire::{Call, Return};
 use super::members::Members;
 use super::state::shared::Shared;
 use super::{Vote, format};
-use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::bounds::GROUP_QUEUE_MAX;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_storage::Journal;
 
@@ -129,7 +129,7 @@ impl Confirmer {
     /// `time_limit`: how long peers may take to answer.
     #[must_use]
     pub fn start(links: Links, time_limit: Duration) -> Confirmer {
-        let (claims, queue) = mpsc::channel(GROUP_QUEUE_MAX);
+        let (claims, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
         quorate_host::spawn(run(links, time_limit, queue));
         Confirmer { claims }
     }
@@ -158,7 +158,7 @@ async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Claim
         let mut claims = Vec::new();
         tokio::select! {
             biased;
-            taken = queue.recv_many(&mut claims, GROUP_QUEUE_MAX) => {
+            taken = queue.recv_many(&mut claims, GROUP_QUEUE_MAX.get()) => {
                 if taken == 0 {
                     return;
                 }

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use quorate_base::limits::BATCHES_IN_FLIGHT_MAX;
+use quorate_base::bounds::BATCHES_IN_FLIGHT_MAX;
 
 /// One entry is in flight for each such time in a round. It is somewhat more than the processor time that an entry costs on three nodes.
 const SPACING: Duration = Duration::from_micros(750);
@@ -36,7 +36,9 @@ impl Depth {
     pub(crate) fn get(&self) -> usize {
         let shortest = self.shortest.iter().flatten().min().copied().unwrap_or_default();
         let fitting = shortest.as_micros() / SPACING.as_micros();
-        fitting.clamp(1, BATCHES_IN_FLIGHT_MAX as u128) as usize
+        let most = BATCHES_IN_FLIGHT_MAX.get() as u128;
+        BATCHES_IN_FLIGHT_MAX.note_if(fitting > most);
+        fitting.clamp(1, most) as usize
     }
 }
 
@@ -49,11 +51,11 @@ mod tests {
         let (mut depth, slow) = (Depth::default(), Duration::from_millis(10));
         assert_eq!(depth.get(), 1);
         depth.note(slow);
-        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX);
+        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX.get());
         depth.note(Duration::from_micros(400));
         (0..WINDOW).for_each(|_| depth.note(slow));
         assert_eq!(depth.get(), 1);
         (0..WINDOW).for_each(|_| depth.note(slow));
-        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX);
+        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX.get());
     }
 }

@@ -24,7 +24,8 @@ use super::links::wire::{Call, Return};
 use super::reader::Query;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
-use quorate_base::limits::{GROUP_QUEUE_MAX, SMALL_VALUES_BYTES};
+use quorate_base::bounds::GROUP_QUEUE_MAX;
+use quorate_base::limits::SMALL_VALUES_BYTES;
 use quorate_base::spent::micros;
 use quorate_base::{Millis, Mutant, NodeId, Spent, mutant};
 use quorate_machine::{Machine, Read, ReadOutcome, Seen};
@@ -54,14 +55,14 @@ pub(crate) struct FollowerReader {
 impl FollowerReader {
     /// Starts the task, which runs until all senders are dropped.
     pub(crate) fn start(self) -> mpsc::Sender<Query> {
-        let (queries, queue) = mpsc::channel(GROUP_QUEUE_MAX);
+        let (queries, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
         quorate_host::spawn(self.run(queue));
         queries
     }
 
     async fn run(self, mut queue: mpsc::Receiver<Query>) {
         let mut waiting = Vec::new();
-        while queue.recv_many(&mut waiting, GROUP_QUEUE_MAX).await > 0 {
+        while queue.recv_many(&mut waiting, GROUP_QUEUE_MAX.get()).await > 0 {
             let (leader, asked) = (self.leader.lock().0, Instant::now());
             let told = match leader {
                 Some(leader) => self.ask(leader).await,

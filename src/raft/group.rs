@@ -38,7 +38,7 @@ use super::state::slow::Applied;
 use super::state::state_machine::StateMachine;
 use super::waiter::Waiter;
 use super::{Raft, failover};
-use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::bounds::GROUP_QUEUE_MAX;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_host::BoxFuture;
 use quorate_machine::{Machine, Request, Response, Shard, WriteWatch};
@@ -144,7 +144,7 @@ impl Group {
         let machine = StateMachine::new(Arc::clone(&shared), journal.clone(), snapshots);
         let (raft, past) = start_raft(&options, &shared, &journal, &machine, links.clone()).await?;
         let hibernation = Arc::new(Hibernation::new(raft.clone(), options.hibernation));
-        let (proposals, queue) = mpsc::channel(GROUP_QUEUE_MAX);
+        let (proposals, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
         let (locked, locked_reads) = watch::channel(LockedReads::default());
         let proposer = Proposer::new(
             raft.clone(),
@@ -154,7 +154,7 @@ impl Group {
             &options,
         );
         quorate_host::spawn(proposer.run(queue));
-        let (questions, queue) = mpsc::channel(GROUP_QUEUE_MAX);
+        let (questions, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
         let reader = Reader {
             raft: raft.clone(),
             hibernation: Arc::clone(&hibernation),
@@ -290,6 +290,7 @@ impl Group {
         }
         let proposal = Proposal::new(request, answer, &self.inner.gathering);
         if let Err(full) = self.inner.proposals.try_send(proposal) {
+            GROUP_QUEUE_MAX.note_if(!self.inner.proposals.is_closed());
             full.into_inner().answer.send(Err(GroupError::Busy));
         }
     }

@@ -19,7 +19,8 @@ use super::lulls::{Lulls, Stage};
 use super::members::{KnownMembers, Past};
 use super::state::syncs::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
-use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX, LARGE_BYTES};
+use quorate_base::bounds::APPEND_ENTRIES_MAX;
+use quorate_base::limits::{APPEND_BYTES_MAX, LARGE_BYTES};
 use quorate_base::{Mutant, mutant};
 use quorate_host::{blocking, elsewhere, is_shortage};
 use quorate_storage::{GroupLog, Journal, Record};
@@ -278,7 +279,8 @@ impl RaftLogReader<TypeConfig> for LogStore {
                 self.purged_reads.note();
                 return start..start;
             }
-            let end = end.min(log.end()).min(start + APPEND_ENTRIES_MAX);
+            let end = end.min(log.end()).min(start + APPEND_ENTRIES_MAX.get_u64());
+            APPEND_ENTRIES_MAX.note_if(end == start + APPEND_ENTRIES_MAX.get_u64());
             let mut bytes = 0;
             // The first entry is always included, however large it is.
             let fits = |&index: &u64| {

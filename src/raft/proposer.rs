@@ -37,8 +37,9 @@ use super::state::slow::Applied;
 use super::timed::Timed;
 use super::waiter::Waiter;
 use quorate_base::Millis;
+use quorate_base::bounds::BATCH_REQUESTS_MAX;
 use quorate_base::codec::{self, CodecError};
-use quorate_base::limits::{BATCH_BYTES_MAX, BATCH_REQUESTS_MAX, ENTRY_BYTES_MAX};
+use quorate_base::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
 use quorate_machine::{Batch, Body, Condition, Origin, Request, Room, Rules};
 
@@ -182,12 +183,12 @@ impl Proposer {
                     }
                     continue;
                 }
-                taken = queue.recv_many(&mut waiting, BATCH_REQUESTS_MAX), if free => {
+                taken = queue.recv_many(&mut waiting, BATCH_REQUESTS_MAX.get()), if free => {
                     if taken == 0 {
                         return;
                     }
                     self.gathering.lulls.wait(Stage::Entries).await;
-                    while waiting.len() < BATCH_REQUESTS_MAX
+                    while !BATCH_REQUESTS_MAX.is_reached(waiting.len())
                         && let Ok(more) = queue.try_recv()
                     {
                         waiting.push(more);
@@ -201,7 +202,7 @@ impl Proposer {
             }
             let is_full = self.arrange(&mut waiting);
             let due = self.locked_reads.borrow().any || self.holds_any() || Instant::now() >= self.until;
-            if waiting.is_empty() && !due && self.lingering.len() < BATCH_REQUESTS_MAX {
+            if waiting.is_empty() && !due && !BATCH_REQUESTS_MAX.is_reached(self.lingering.len()) {
                 continue;
             }
             let mut all = std::mem::take(&mut self.lingering);

@@ -52,7 +52,7 @@ use super::proposer::Proposal;
 use super::state::shared::Shared;
 use super::waiter::Waiter;
 use super::{Raft, TypeConfig};
-use quorate_base::limits::GROUP_QUEUE_MAX;
+use quorate_base::bounds::GROUP_QUEUE_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{Millis, Mutant, Spent, mutant};
 use quorate_machine::{Body, Machine, Read, ReadOutcome, Request, Seen};
@@ -105,7 +105,7 @@ impl Reader {
             let (mut began, mut peers) = (None, Duration::ZERO);
             tokio::select! {
                 biased;
-                taken = queue.recv_many(&mut fresh, GROUP_QUEUE_MAX) => {
+                taken = queue.recv_many(&mut fresh, GROUP_QUEUE_MAX.get()) => {
                     if taken == 0 {
                         return;
                     }

@@ -4,20 +4,19 @@ use tokio::sync::{Semaphore, SemaphorePermit, TryAcquireError};
 
 use super::links::network::payload_bytes;
 use super::links::wire::Call;
+use quorate_base::bounds::STALLED_CALLS_BYTES_MAX;
 use quorate_storage::Journal;
 
-/// For all calls that have arrived during a stall and are not answered yet.
-const BYTES_MAX: u32 = 32 << 20;
 /// What a call counts without its entries, for its task.
 const CALL_BYTES: u32 = 8 << 10;
 /// Each part of a snapshot also occupies a blocking thread.
-const SNAPSHOT_PARTS_MAX: u32 = 16;
+const SNAPSHOT_PARTS_MAX: u64 = 16;
 
 pub(crate) struct StalledCalls(Semaphore);
 
 impl StalledCalls {
     pub(crate) fn new() -> StalledCalls {
-        StalledCalls(Semaphore::new(BYTES_MAX as usize))
+        StalledCalls(Semaphore::new(STALLED_CALLS_BYTES_MAX.get()))
     }
 
     /// Fails if the call has to be refused. Otherwise the result must be held until the call is answered.
@@ -34,11 +33,13 @@ impl StalledCalls {
             }
             _ if !journal.is_stalled() => return Ok(None),
             Call::Append(_, rpc) => rpc.entries.iter().map(payload_bytes).sum(),
-            Call::Snapshot(..) => u64::from(BYTES_MAX / SNAPSHOT_PARTS_MAX),
+            Call::Snapshot(..) => STALLED_CALLS_BYTES_MAX.get_u64() / SNAPSHOT_PARTS_MAX,
             _ => 0,
         };
-        let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
-        self.0.try_acquire_many(CALL_BYTES + bytes).map(Some)
+        let bytes = bytes.min(STALLED_CALLS_BYTES_MAX.get_u64()) as u32;
+        let admitted = self.0.try_acquire_many(CALL_BYTES + bytes);
+        STALLED_CALLS_BYTES_MAX.note_if(admitted.is_err());
+        admitted.map(Some)
     }
 }
 
@@ -65,9 +66,12 @@ mod tests {
         tokio::time::advance(Duration::from_secs(60)).await;
         let (calls, call) = (StalledCalls::new(), Call::Confirm(Vec::new()));
         let admit = || calls.admit(&call, &journal);
-        let _waiting: Vec<_> = (0..BYTES_MAX / CALL_BYTES).map(|_| admit().unwrap()).collect();
+        let _waiting: Vec<_> = (0..STALLED_CALLS_BYTES_MAX.get() / CALL_BYTES as usize)
+            .map(|_| admit().unwrap())
+            .collect();
         assert!(admit().is_err());
         flusher.sync_written();
         assert!(admit().is_ok());
+        STALLED_CALLS_BYTES_MAX.assert_reached();
     }
 }

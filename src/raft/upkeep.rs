@@ -12,7 +12,8 @@ use super::links::wire::Call;
 use super::state::next_size::next_size;
 use super::state::pace::Copying;
 use quorate_base::NodeId;
-use quorate_base::limits::{APPEND_BYTES_MAX, APPEND_ENTRIES_MAX};
+use quorate_base::bounds::APPEND_ENTRIES_MAX;
+use quorate_base::limits::APPEND_BYTES_MAX;
 use quorate_machine::{Digest, Machine, Request, Rules};
 use quorate_storage::{GroupLog, Snapshots};
 
@@ -281,7 +282,7 @@ impl Group {
 pub(super) fn keeps_up(log: &GroupLog, matched: Option<u64>) -> bool {
     let Some(matched) = matched else { return false };
     let lacks = matched + 1..log.end();
-    if matched + 1 < log.first || lacks.end.saturating_sub(lacks.start) > APPEND_ENTRIES_MAX {
+    if matched + 1 < log.first || lacks.end.saturating_sub(lacks.start) > APPEND_ENTRIES_MAX.get_u64() {
         return false;
     }
     let bytes: usize = lacks.filter_map(|index| log.size(index)).sum();
@@ -351,8 +352,8 @@ mod tests {
     fn leadership_is_transferred_only_to_members_that_are_nearly_up_to_date() {
         let log = log_of(100..1000, 10);
         assert!(keeps_up(&log, Some(999)));
-        assert!(keeps_up(&log, Some(999 - APPEND_ENTRIES_MAX)));
-        assert!(!keeps_up(&log, Some(998 - APPEND_ENTRIES_MAX)));
+        assert!(keeps_up(&log, Some(999 - APPEND_ENTRIES_MAX.get_u64())));
+        assert!(!keeps_up(&log, Some(998 - APPEND_ENTRIES_MAX.get_u64())));
         assert!(!keeps_up(&log, None), "it is unknown what the member has");
         assert!(!keeps_up(&log_of(100..110, 10), Some(98)), "it needs a snapshot");
         assert!(keeps_up(&log_of(100..110, 10), Some(99)));

@@ -22,7 +22,7 @@ use super::random::{self, Random};
 use super::stopping::{end, look};
 use super::{Budget, Left, Ran, RunContext, bits, json, pack, patterns, shebang, structs};
 use quorate_base::Reply;
-use quorate_base::limits::SCRIPTS_COMPILED_MAX;
+use quorate_base::bounds::SCRIPTS_COMPILED_MAX;
 use quorate_machine::commands::Eval;
 use quorate_machine::overlay::Overlay;
 
@@ -193,7 +193,7 @@ impl Engine {
         let mut compiled = self.compiled.borrow_mut();
         match compiled.get(name) {
             Some((known, function)) if *known == version => return Ok(function.clone()),
-            _ if compiled.len() >= SCRIPTS_COMPILED_MAX => compiled.clear(),
+            _ if SCRIPTS_COMPILED_MAX.is_reached(compiled.len()) => compiled.clear(),
             _ => drop(compiled.remove(name)),
         }
         let function = self.compile(body, source);

@@ -14,7 +14,7 @@ use super::convert::{ScriptName, argument, raise, text_of};
 use super::engine::{Ended, Engine};
 use super::{Budget, Ran, RunContext, shebang};
 use quorate_base::Reply;
-use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_machine::commands::Eval;
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{Function, FunctionFlag, Library};
@@ -152,7 +152,7 @@ impl Registered {
             return Err(raise("ERR Function already exists in the library"));
         }
         self.bytes += 64 + function.name.len() + function.description.as_ref().map_or(0, Bytes::len);
-        if self.bytes > FUNCTIONS_BYTES_MAX {
+        if FUNCTIONS_BYTES_MAX.is_exceeded(self.bytes) {
             return Err(raise("ERR a library registers too much"));
         }
         self.functions.push((function, callback));

@@ -4,13 +4,10 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_base::limits::{ENTRY_BYTES_MAX, JOURNAL_QUEUE_MAX};
+use quorate_base::bounds::{JOURNAL_QUEUE_BYTES_MAX, JOURNAL_QUEUE_MAX, JOURNAL_STALLED_BYTES_MAX};
 
 /// A disk has stalled if a write or sync takes this long.
 pub(super) const STALL: Duration = Duration::from_secs(3);
-/// The limit while the disk works. A few of the largest entries must not make other writes fail.
-const BYTES_MAX: usize = 3 * ENTRY_BYTES_MAX;
-const STALLED_BYTES_MAX: usize = 32 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
@@ -31,8 +28,8 @@ impl Backlog {
 
     pub(crate) fn is_full(&self, is_stalled: impl FnOnce() -> bool) -> bool {
         let bytes = self.bytes.load(Ordering::Relaxed);
-        self.ops.load(Ordering::Relaxed) >= JOURNAL_QUEUE_MAX
-            || bytes > BYTES_MAX
-            || bytes > STALLED_BYTES_MAX && is_stalled()
+        JOURNAL_QUEUE_MAX.is_reached(self.ops.load(Ordering::Relaxed))
+            || JOURNAL_QUEUE_BYTES_MAX.is_exceeded(bytes)
+            || JOURNAL_STALLED_BYTES_MAX.note_if(bytes > JOURNAL_STALLED_BYTES_MAX.get() && is_stalled())
     }
 }

@@ -35,7 +35,7 @@ use super::segments::{HEADER_BYTES, JournalFigures, Segments};
 use super::slot::JournalOffset;
 use super::watermark::Watermark;
 use super::{Record, frame, slot};
-use quorate_base::limits::{JOURNAL_FRAME_BYTES, JOURNAL_SLACK_BYTES};
+use quorate_base::bounds::{JOURNAL_FRAME_BYTES, JOURNAL_SLACK_BYTES};
 
 /// With more entries than this in `placed`, [`Flusher::mark_durable`] waits for the lock instead of leaving them
 /// for the next frame.
@@ -299,7 +299,7 @@ impl Flusher {
                 }
             }
             dones.extend(op.done);
-            next = if size < JOURNAL_FRAME_BYTES {
+            next = if !JOURNAL_FRAME_BYTES.is_reached(size) {
                 self.backlog.pop_front().or_else(|| self.ops.try_recv().ok())
             } else {
                 None
@@ -336,7 +336,7 @@ impl Flusher {
             self.needs.take(segment, record);
             self.placed.extend(placed(record, end, written.place));
         }
-        if self.buffer.capacity() > 2 * JOURNAL_FRAME_BYTES {
+        if self.buffer.capacity() > 2 * JOURNAL_FRAME_BYTES.get() {
             self.buffer = Vec::new();
         }
         Ok(())
@@ -354,7 +354,8 @@ impl Flusher {
             return;
         };
         let live = self.mirror.lock().bytes() as u64;
-        self.compaction_due = self.segments.bytes() > 2 * live + JOURNAL_SLACK_BYTES;
+        self.compaction_due =
+            JOURNAL_SLACK_BYTES.is_exceeded(self.segments.bytes().saturating_sub(2 * live) as usize);
         if self.compaction_due
             && let Err(e) = self.queue_copies(second)
         {

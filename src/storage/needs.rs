@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::mirror::Logs;
 use super::slot::{JournalOffset, Slot, Stored};
 use super::{GroupLog, Record};
-use quorate_base::limits::JOURNAL_FRAME_BYTES;
+use quorate_base::bounds::JOURNAL_FRAME_BYTES;
 
 /// Entries that were read from disk, by their place.
 type ReadBack = BTreeMap<JournalOffset, Bytes>;
@@ -189,7 +189,7 @@ fn keep(group: u32, logs: &mut Logs, piece: RangeInclusive<u64>, read: &ReadBack
         let Some(entry) = recalled else { break };
         size += entry.len();
         match records.last_mut() {
-            Some(Record::Keep { entries, .. }) if size <= JOURNAL_FRAME_BYTES / 2 => {
+            Some(Record::Keep { entries, .. }) if size <= JOURNAL_FRAME_BYTES.get() / 2 => {
                 entries.push(entry);
             }
             _ => {

@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 
 use super::disk::{Disk, is_full};
 use super::segments::path;
-use quorate_base::limits::JOURNAL_FREE_SEGMENTS_MAX;
+use quorate_base::bounds::JOURNAL_FREE_SEGMENTS_MAX;
 
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
@@ -66,7 +66,7 @@ impl Spares {
     /// Keeps a released segment of normal size as a spare. `false`: there are enough, and the caller has to
     /// delete it.
     pub(crate) fn keep(&mut self, name: u32) -> bool {
-        let few = self.ready.len() < JOURNAL_FREE_SEGMENTS_MAX;
+        let few = !JOURNAL_FREE_SEGMENTS_MAX.is_reached(self.ready.len());
         if few {
             self.ready.push_back(name);
         }
@@ -82,7 +82,7 @@ impl Spares {
         if let Some(making) = self.making.take_if(|making| making.is_finished()) {
             self.add(joined(making))?;
         }
-        if self.ready.len() >= JOURNAL_FREE_SEGMENTS_MAX || self.making.is_some() {
+        if JOURNAL_FREE_SEGMENTS_MAX.is_reached(self.ready.len()) || self.making.is_some() {
             return Ok(());
         }
         let bytes = self.disk.segment_bytes();

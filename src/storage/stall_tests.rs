@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::backlog::STALL;
 use super::journal_tests::entries;
 use super::{Flusher, Journal, Synced, open_store};
-use quorate_base::limits::JOURNAL_QUEUE_MAX;
+use quorate_base::bounds::{JOURNAL_QUEUE_MAX, JOURNAL_STALLED_BYTES_MAX};
 
 /// A journal whose first entry is written, and waits for its sync.
 fn stalled(dir: &Path) -> (Journal, Flusher) {
@@ -40,13 +40,14 @@ async fn a_stall_is_measured_while_it_lasts_and_lowers_the_limit_of_the_backlog(
     flusher.sync_written();
     assert_eq!(journal.figures().stalled_for(), Duration::ZERO);
     assert_eq!(journal.figures().watched_sync.take(), 2 * STALL);
+    JOURNAL_STALLED_BYTES_MAX.assert_reached();
 }
 
 #[test]
 fn a_full_backlog_blocks_no_caller() {
     let dir = tempfile::tempdir().expect("temp dir");
     let (journal, mut flusher) = stalled(dir.path());
-    for index in 0..=JOURNAL_QUEUE_MAX as u64 {
+    for index in 0..=JOURNAL_QUEUE_MAX.get_u64() {
         journal
             .append(vec![entries(1, 2 + index, 1, 10)], None)
             .expect("taken");

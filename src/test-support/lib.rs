@@ -9,6 +9,7 @@ pub mod consumer;
 pub mod feed;
 
 // For tests of state machines, and for simulations.
+pub mod bounds;
 pub mod examples;
 pub mod mutants;
 pub mod rng;

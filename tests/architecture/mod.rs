@@ -12,6 +12,7 @@ use std::fs;
 
 use rust_tokens::{functions, paths, test_modules, test_spans, text, tokens};
 
+mod bounds;
 mod error_texts;
 mod file_io;
 mod modules;

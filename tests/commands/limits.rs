@@ -1,9 +1,9 @@
-//! Compares `docs/limits.md` with the constants in `src/base/limits.rs`. Each constant that a row names must be there with its value, and
-//! each large number in a row must be the value of a constant that the row names.
+//! Compares `docs/limits.md` with the constants in `src/base/limits.rs` and `bounds.rs`. Each constant that a row names must be there with
+//! its value, and each large number in a row must be the value of a constant that the row names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate::base::limits;
+use quorate::base::{bounds, limits};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/limits.md");
 /// Smaller numbers aren't checked.
@@ -23,15 +23,13 @@ macro_rules! named {
 #[allow(clippy::cast_lossless, clippy::unnecessary_cast)] // The constants are of several types.
 fn constants() -> BTreeMap<&'static str, u64> {
     named! {
-        BULK_BYTES_MAX CHECKS_MAX COMMAND_ARGS_MAX COMMAND_BYTES_MAX COMMAND_NAMES_MAX CONNECTIONS_MAX DEBUG_DIGEST_KEYS_MAX DUMPED_BYTES_MAX
-        FUNCTIONS_BYTES_MAX FUNCTIONS_RESTORE_MS_MAX FUNCTION_LOAD_MS_MAX GROUP_QUEUE_MAX INLINE_BYTES_MAX KEY_BYTES_MAX LARGE_BYTES
-        LARGE_QUEUES_BYTES_MAX MEMCACHED_GETS_BYTES_MAX MEMCACHED_KEY_BYTES_MAX MEMCACHED_LINE_BYTES_MAX OPTIMISTIC_TRIES_MAX OUTPUTS_BYTES_MAX OUTPUT_BYTES_MAX
-        PARKED_MAX PREPARED_MAX PUSHES_BYTES_MAX PUSHES_MAX REPLIES_BYTES_MAX SCAN_PAGE_BYTES_MAX SCRIPTS_BYTES_MAX
-        SCRIPT_MEMORY_BYTES_MAX SCRIPT_MS_MAX TRACKED_PREFIXES_MAX TXNS_ACTIVE_MAX TXN_BYTES_MAX TXN_COMMAND_BYTES TXN_MEMORY_BYTES_MAX
-        TXN_WAIT_MS_MAX WATCHED_BYTES_MAX WATCHED_KEYS_MAX WORK_BYTES_MAX CLIENT_NAME_BYTES_MAX LISTENED_BYTES_MAX LISTENED_COST
-        SESSION_LOCKS_BYTES_MAX SESSION_LOCKS_MAX USERS_BYTES_MAX MEMORY_RESERVE_BYTES_MAX MEMORY_RESERVE_BYTES_MIN IMPORTED_BYTES_MAX
-        FEEDS_MAX FEED_PREFIXES_MAX FEED_PREFIX_BYTES_MAX CAPTURED_BYTES_MAX FEED_ENTRY_BYTES BACKLOG_BYTES
-        JSON_BYTES_MAX JSON_DEPTH_MAX JSON_STEPS_MAX JSON_PATH_BYTES_MAX JSON_FILTER_DEPTH_MAX JSON_PATTERN_BYTES_MAX
+        BULK_BYTES_MAX COMMAND_ARGS_MAX COMMAND_BYTES_MAX COMMAND_NAMES_MAX CONNECTIONS_MAX DEBUG_DIGEST_KEYS_MAX DUMPED_BYTES_MAX
+        FUNCTIONS_RESTORE_MS_MAX FUNCTION_LOAD_MS_MAX INLINE_BYTES_MAX KEY_BYTES_MAX LARGE_BYTES MEMCACHED_GETS_BYTES_MAX
+        MEMCACHED_KEY_BYTES_MAX MEMCACHED_LINE_BYTES_MAX REPLIES_BYTES_MAX SCAN_PAGE_BYTES_MAX SCRIPT_MEMORY_BYTES_MAX SCRIPT_MS_MAX
+        TXN_BYTES_MAX TXN_COMMAND_BYTES TXN_MEMORY_BYTES_MAX TXN_WAIT_MS_MAX WATCHED_BYTES_MAX WATCHED_KEYS_MAX WORK_BYTES_MAX
+        CLIENT_NAME_BYTES_MAX LISTENED_COST MEMORY_RESERVE_BYTES_MAX MEMORY_RESERVE_BYTES_MIN IMPORTED_BYTES_MAX FEED_PREFIXES_MAX
+        FEED_PREFIX_BYTES_MAX FEED_ENTRY_BYTES BACKLOG_BYTES JSON_BYTES_MAX JSON_DEPTH_MAX JSON_STEPS_MAX JSON_PATH_BYTES_MAX
+        JSON_FILTER_DEPTH_MAX JSON_PATTERN_BYTES_MAX
     }
 }
 
@@ -65,11 +63,13 @@ fn faults(row: &str, constants: &BTreeMap<&str, u64>) -> Vec<String> {
 #[test]
 fn the_limits_page_has_the_values_of_the_constants() {
     let page = std::fs::read_to_string(PAGE).expect("docs/limits.md");
-    let constants = constants();
+    let mut constants = constants();
+    let limits: Vec<&str> = constants.keys().copied().collect();
+    constants.extend(bounds::ALL.iter().map(|bound| (bound.name, bound.get_u64())));
     let rows: Vec<&str> = page.lines().filter(|line| line.starts_with("| ")).collect();
     let faults: Vec<String> = rows.iter().flat_map(|row| faults(row, &constants)).collect();
     assert!(faults.is_empty(), "{faults:#?}");
-    for name in constants.keys() {
+    for name in limits {
         let named = rows.iter().any(|row| row.contains(&format!("`{name}`")));
         assert!(named, "the page doesn't name {name}");
     }

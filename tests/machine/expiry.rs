@@ -1,7 +1,7 @@
 //! Keys expire only by replicated time: an expired key never comes back, and no read sees an expiry before it is in the log.
 
 use quorate_base::Reply;
-use quorate_base::limits::EXPIRE_KEYS_MAX;
+use quorate_base::bounds::EXPIRE_KEYS_MAX;
 use quorate_machine::{Condition, No, ReadOutcome, Response, Rules, Seen};
 
 use crate::machine::digest::thawed;
@@ -168,7 +168,7 @@ fn a_sweep_leaves_locked_keys_alone_until_their_decision() {
 #[test]
 fn a_sweep_is_bounded_and_removes_the_earliest_expiries_first() {
     let mut talk = Talk::shard();
-    let keys = EXPIRE_KEYS_MAX + 10;
+    let keys = EXPIRE_KEYS_MAX.get() + 10;
     for key in 0..keys {
         talk.run(&format!("SET k{key} 1 PXAT {}", 2000 + keys - key));
     }

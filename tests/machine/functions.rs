@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_base::Reply;
-use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_machine::{
     Body, Function, FunctionChange, FunctionFlag, Libraries, Library, Machine, Read, ReadOutcome, Request,
     Response, RestorePolicy, Seen, Thaw, dumped_codes,
@@ -147,7 +147,7 @@ fn a_restore_is_atomic_and_follows_its_policy() {
 #[test]
 fn the_total_size_of_all_libraries_is_limited() {
     let mut talk = Talk::shard();
-    let half = "x".repeat(FUNCTIONS_BYTES_MAX / 2);
+    let half = "x".repeat(FUNCTIONS_BYTES_MAX.get() / 2);
     assert!(!change(&mut talk, load(library("a", &["f"], &half), false)).is_error());
     let refused = change(&mut talk, load(library("b", &["g"], &half), false));
     assert!(error(&refused).contains("bytes at the most"), "{refused:?}");

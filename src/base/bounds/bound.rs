@@ -1,5 +1,6 @@
 //! The type of a bound, and the macro that declares them.
 
+use std::fmt;
 use std::ops::RangeInclusive;
 
 /// The bound of a table, queue or counter.
@@ -22,7 +23,7 @@ pub struct Bound {
 pub enum ReachedBy {
     /// The series of swarm runs in `tests/sim`.
     Swarm,
-    /// The test with this name. `tests/architecture` checks that it exists, and asks whether the bound was reached.
+    /// The test with this name. `tests/architecture` checks that it exists, and calls [`Bound::assert_reached`].
     Test(&'static str),
 }
 
@@ -71,8 +72,18 @@ impl Bound {
     }
 }
 
+/// The current value, for error messages.
+impl fmt::Display for Bound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.get().fmt(f)
+    }
+}
+
 #[cfg(not(any(feature = "mutants", debug_assertions)))]
 impl Bound {
+    /// For the test that [`ReachedBy::Test`] names. This build has no notes to check.
+    pub const fn assert_reached(&self) {}
+
     /// Notes that the bound has taken effect: something was refused, dropped or had to wait.
     #[inline]
     pub const fn note_reached(&self) {}

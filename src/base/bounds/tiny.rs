@@ -38,6 +38,12 @@ impl Bound {
     pub fn was_reached(&self) -> bool {
         STATES.with(|states| states[self.index].was_reached.get())
     }
+
+    /// For the test that [`ReachedBy::Test`](super::ReachedBy::Test) names.
+    #[track_caller]
+    pub fn assert_reached(&self) {
+        assert!(self.was_reached(), "this test has not reached {}", self.name);
+    }
 }
 
 /// Gives all bounds their normal values in this thread, and forgets which were reached.

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use quorate_base::bounds::CONTENDED_KEYS_MAX;
+
 /// How long a key counts as contended after a conflict.
 const LASTS: Duration = Duration::from_secs(3);
-/// Most keys that are remembered. Further ones are ignored.
-const KEYS_MAX: usize = 4096;
 
 /// The contended keys, in groups: keys that the same transactions need have one order of turns.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Contention {
     pub(crate) fn note(&self, keys: &[Bytes]) -> bool {
         let mut all = self.keys.lock();
         let now = Instant::now();
-        if all.len() + keys.len() > KEYS_MAX {
+        if CONTENDED_KEYS_MAX.is_exceeded(all.len() + keys.len()) {
             all.retain(|_, contended| contended.until > now);
         }
         let groups = groups(&all, keys, now);
@@ -51,7 +51,7 @@ impl Contention {
         let until = now + LASTS;
         *self.ends.lock() = Some(until);
         for key in keys {
-            if all.len() < KEYS_MAX {
+            if !CONTENDED_KEYS_MAX.is_reached(all.len()) {
                 let group = group.clone();
                 all.insert(Bytes::copy_from_slice(key), Contended { until, group });
             }

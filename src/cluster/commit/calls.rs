@@ -6,8 +6,9 @@ use tokio::time::Instant;
 use super::driver::{Driver, Report, send};
 use super::drivers::DriverCall;
 use crate::rpc::messages::{Failure, PeerReply};
+use quorate_base::bounds::TXNS_ACTIVE_MAX;
 use quorate_base::fail_point;
-use quorate_base::limits::{RESERVED_MS_MAX, TXNS_ACTIVE_MAX};
+use quorate_base::limits::RESERVED_MS_MAX;
 use quorate_base::{AttemptId, Millis, TxnId};
 use quorate_machine::{Body, Decide, Decision, Request, Response};
 use quorate_txn::{Answer, Effect, Query, Txn};
@@ -54,7 +55,7 @@ impl Driver {
                         PeerReply::Answer(Answer::Aborted("recovery had aborted it".into())),
                     );
                 }
-                None if leading.coordinator.active() >= TXNS_ACTIVE_MAX => {
+                None if TXNS_ACTIVE_MAX.is_reached(leading.coordinator.active()) => {
                     return send(answer, PeerReply::Failed(Failure::Busy));
                 }
                 None => {}

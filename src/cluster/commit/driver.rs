@@ -21,8 +21,8 @@ use crate::pubsub::PubSub;
 use crate::rpc::caller::Caller;
 use crate::rpc::messages::PeerReply;
 use crate::rpc::router::Router;
+use quorate_base::bounds::TXNS_ACTIVE_MAX;
 use quorate_base::fail_point;
-use quorate_base::limits::TXNS_ACTIVE_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Spent, TxnId, gateway_of, mutant};
 use quorate_host::{Clock, elsewhere};
@@ -123,10 +123,10 @@ impl Leading {
 impl Driver {
     /// Starts the driver for this node's replica of `group`, and adds it to `drivers`.
     pub(crate) fn spawn(group: Group, router: Router, drivers: &Drivers, pubsub: PubSub, clock: Clock) {
-        let (calls, mut inbox) = mpsc::channel(TXNS_ACTIVE_MAX);
+        let (calls, mut inbox) = mpsc::channel(TXNS_ACTIVE_MAX.get());
         drivers.add(group.id(), calls);
         // Deliveries may wait for space in this channel, because the driver always drains it.
-        let (reports, mut results) = mpsc::channel(TXNS_ACTIVE_MAX);
+        let (reports, mut results) = mpsc::channel(TXNS_ACTIVE_MAX.get());
         let replica = group.clone();
         let mut driver = Box::new(Driver {
             group,

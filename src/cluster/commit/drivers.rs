@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::rpc::messages::{Failure, PeerReply};
+use quorate_base::bounds::TXNS_ACTIVE_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_raft::Group;
 use quorate_txn::Txn;
@@ -73,6 +74,7 @@ impl Drivers {
         };
         let (answer, rx) = oneshot::channel();
         if driver.try_send(call(answer)).is_err() {
+            TXNS_ACTIVE_MAX.note_if(!driver.is_closed());
             return Box::pin(ready(PeerReply::Failed(Failure::Busy)));
         }
         Box::pin(rx.map(|reply| {

@@ -14,13 +14,12 @@ use tokio::time::Instant;
 
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
+use quorate_base::bounds::FORGET_ASKS_MAX;
 use quorate_base::{AttemptId, GroupId};
 use quorate_machine::{Body, Read, Request, Seen, Shard};
 use quorate_raft::{Group, Groups};
 
 const EVERY: Duration = Duration::from_millis(100);
-/// Maximum number of attempts in a request. The others follow in the next round.
-const ASK_MAX: usize = 8192;
 /// Time for a coordinator to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -48,7 +47,7 @@ fn by_coordinator(shard: &Shard) -> BTreeMap<GroupId, Vec<AttemptId>> {
     let mut kept: BTreeMap<GroupId, Vec<AttemptId>> = BTreeMap::new();
     for (attempt, coordinator) in shard.kept() {
         let attempts = kept.entry(coordinator).or_default();
-        if attempts.len() < ASK_MAX {
+        if !FORGET_ASKS_MAX.is_reached(attempts.len()) {
             attempts.push(attempt);
         }
     }

@@ -13,12 +13,11 @@ use tokio::time::Instant;
 
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::router::Router;
+use quorate_base::bounds::RECOVERY_ASKS_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_machine::{Body, Decision, Finish, Prepared, Request};
 use quorate_raft::{Group, Groups};
 
-/// Maximum number of requests for a shard in one round. The others follow in the next.
-const ASK_MAX: usize = 256;
 /// Time for the coordinator to answer when an operator wants a transaction finished.
 const RECOVER: Duration = Duration::from_secs(1);
 
@@ -53,7 +52,8 @@ impl Recovery {
                         now - since > timeout
                     };
                     let overdue: Vec<Prepared> = prepared.filter(|p| is_overdue(p)).collect();
-                    overdue.into_iter().take(ASK_MAX).collect()
+                    RECOVERY_ASKS_MAX.note_if(overdue.len() >= RECOVERY_ASKS_MAX.get());
+                    overdue.into_iter().take(RECOVERY_ASKS_MAX.get()).collect()
                 });
                 let finish = |prepared| finish(&self.router, &group, prepared, timeout);
                 let finished = overdue.into_iter().map(finish);
@@ -74,7 +74,7 @@ pub(crate) fn recover<'a>(router: &'a Router, group: &'a Group, txn: TxnId) -> B
             let prepared = shard.flat_map(quorate_machine::Shard::prepared);
             prepared
                 .filter(|prepared| prepared.attempt.txn == txn)
-                .take(ASK_MAX)
+                .take(RECOVERY_ASKS_MAX.get())
                 .collect()
         });
         let finished = prepared

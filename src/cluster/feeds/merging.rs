@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep};
 
 use super::context::MergeContext;
 use super::described;
+use quorate_base::bounds::{FEEDS_MAX, MERGER_WAITING_MAX};
 use quorate_base::database::shown;
-use quorate_base::limits::FEEDS_MAX;
 use quorate_base::{Error, GroupId, Result};
 use quorate_host::{blocking, spawn};
 use quorate_machine::Rules;
@@ -40,8 +40,6 @@ const GATHER_REPLICAS: Duration = Duration::from_millis(100);
 const TRIM: Duration = Duration::from_millis(250);
 /// Pause between two appends without changes. A Redis gives up on its master after 60 s of silence.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// No more records are awaited while so many wait here.
-const WAITING_MAX: usize = 50_000;
 /// A feed keeps at most this part of `maxmemory`, since it is never evicted.
 const MEMORY_SHARE: u64 = 4;
 
@@ -174,7 +172,7 @@ impl Merging {
 
     /// Asks the shards that aren't asked yet.
     fn await_records(&mut self) {
-        if self.merger.waiting() >= WAITING_MAX {
+        if MERGER_WAITING_MAX.is_reached(self.merger.waiting()) {
             return;
         }
         for shard in self.shards().filter(|shard| self.asked.insert(*shard)) {

@@ -23,8 +23,8 @@ use crate::execute::Executor;
 use crate::execute::planner::Planner;
 use crate::rpc::known_users::KnownUsers;
 use crate::services::users::ClusterUsers;
+use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::shown;
-use quorate_base::limits::FEEDS_MAX;
 use quorate_base::{Error, Millis, Reply, RequestId, Result};
 use quorate_host::random_u64;
 use quorate_machine::commands::FeedCommand;
@@ -220,7 +220,7 @@ impl Feeds {
         loop {
             let users = self.cluster_users.newest_users().await?;
             if !filter.is_for_replicas()
-                && users.feeds().filter(|other| other.id != filter.id).count() >= FEEDS_MAX
+                && FEEDS_MAX.is_reached(users.feeds().filter(|other| other.id != filter.id).count())
             {
                 return Ok(false);
             }

@@ -16,6 +16,7 @@ use super::{Answer, Request, UNKNOWN};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::rpc::router::Router;
+use quorate_base::bounds::CALLERS_MAX;
 use quorate_base::{GroupId, NodeId, codec};
 use quorate_config::Config;
 use quorate_machine::map::{ClusterMap, Member};
@@ -23,9 +24,6 @@ use quorate_raft::{Admit, Affiliation, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
 const TIMEOUT: Duration = Duration::from_secs(5);
-
-/// Most nodes that [`Callers`] takes note of.
-const CALLERS_MAX: usize = 100;
 
 /// The nodes that have joined later, and have called a starting node that has seen no map. Its config file doesn't name them. Without a
 /// link to them, nodes of that file which have all lost their data would begin a new, empty cluster.
@@ -58,19 +56,11 @@ impl Callers {
                     dialling.trust(claim.cluster_id);
                     calls.claim = Some((claim, Instant::now()));
                 }
-            } else if let Ok(Request {
-                home: Some((cluster_id, node)),
-                member,
-                ..
-            }) = Request::decode(&request)
-                && member.nonce != 0
-                && !founders.contains_key(&node)
+            } else if let Ok(request) = Request::decode(&request)
                 // Nodes announce themselves at the addresses of all members. Only a claim tells a lone node that it is meant as the founder.
-                && (founders.len() > 1 || claimant == Some(cluster_id))
-                && calls.members.len() < CALLERS_MAX
-                && section_of(node, &member).is_ok()
+                && (founders.len() > 1 || claimant == request.home.map(|(cluster_id, _)| cluster_id))
+                && note_caller(&mut calls.members, &founders, request)
             {
-                calls.members.insert(node, (cluster_id, member));
                 let called = calls.members.iter().map(|(node, (_, member))| (node, member));
                 let members = founders.iter().chain(called);
                 dialling.set_peers(
@@ -103,6 +93,25 @@ impl Callers {
         let ours = all.filter(|(_, (id, _))| *id == cluster_id);
         map.nodes.extend(ours.map(|(node, (_, member))| (node, member)));
     }
+}
+
+/// Adds the sender of a request to `all`, if it is a node that has joined later and there is room. Returns whether it did.
+fn note_caller(
+    all: &mut BTreeMap<NodeId, (u128, Member)>,
+    founders: &BTreeMap<NodeId, Member>,
+    request: Request,
+) -> bool {
+    let (Some((cluster_id, node)), member) = (request.home, request.member) else {
+        return false;
+    };
+    let is_noted = member.nonce != 0
+        && !founders.contains_key(&node)
+        && !CALLERS_MAX.is_reached(all.len())
+        && section_of(node, &member).is_ok();
+    if is_noted {
+        all.insert(node, (cluster_id, member));
+    }
+    is_noted
 }
 
 /// The function that answers newcomers. It passes on the `claims` that concern this node.
@@ -270,5 +279,28 @@ mod tests {
         );
         assert_eq!(obstacle(&map, 3), Some(NotAdmitted::Removed(3, Some(70))));
         assert_eq!(obstacle(&map, 4), Some(NotAdmitted::Taken(4)));
+    }
+
+    #[test]
+    fn a_starting_node_takes_note_of_a_limited_number_of_callers() {
+        let mut all = BTreeMap::new();
+        for node in 1..=CALLERS_MAX.get_u64() + 1 {
+            let member = Member {
+                peer: "db4:3".into(),
+                client: "db4:1".into(),
+                admin: "db4:2".into(),
+                nonce: 7,
+                ..Member::default()
+            };
+            let request = Request {
+                name: None,
+                home: Some((9, node)),
+                member,
+            };
+            let is_noted = note_caller(&mut all, &BTreeMap::new(), request);
+            assert_eq!(is_noted, node <= CALLERS_MAX.get_u64());
+        }
+        assert_eq!(all.len(), CALLERS_MAX.get());
+        CALLERS_MAX.assert_reached();
     }
 }

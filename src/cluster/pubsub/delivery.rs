@@ -11,11 +11,10 @@ use super::{PubSub, State, TIMEOUT, kind_of};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest, Source};
 use crate::rpc::router::Router;
+use quorate_base::bounds::DELIVERED_COMMITS_MAX;
 use quorate_base::{AttemptId, GroupId, NodeId};
 use quorate_machine::{ChannelMessage, Rules};
 
-/// How many transactions over shards are remembered, so that their messages are delivered once.
-const COMMITS_MAX: usize = 1 << 16;
 /// How long the log index of a shard's last messages counts. After that, the shard may be a new one with the same number.
 const INDEX_LASTS: Duration = Duration::from_secs(10);
 
@@ -43,7 +42,7 @@ impl Received {
             return true;
         }
         self.commits_in_order.push_back(attempt);
-        if self.commits.len() > COMMITS_MAX
+        if DELIVERED_COMMITS_MAX.is_exceeded(self.commits.len())
             && let Some(oldest) = self.commits_in_order.pop_front()
         {
             self.commits.remove(&oldest);

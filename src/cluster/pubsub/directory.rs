@@ -17,13 +17,12 @@ use super::delivery::{count, is_upgraded, others};
 use super::{Name, PubSub, State, TIMEOUT, kind_of, matching};
 use crate::rpc::payloads::{Announcement, PubSubRequest};
 use crate::rpc::router::Router;
+use quorate_base::bounds::ANNOUNCED_BYTES_MAX;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_machine::ChannelMessage;
 
 /// How often to repeat announcements that have failed.
 const LOOK: Duration = Duration::from_millis(100);
-/// A node whose subscriptions take more memory doesn't announce them.
-const ANNOUNCED_BYTES_MAX: usize = 4 << 20;
 
 #[derive(Debug, Default)]
 pub(super) struct Directory {
@@ -126,7 +125,7 @@ impl State {
     fn announcement(&self, node: NodeId) -> Option<(Announcement, u64)> {
         let told = &self.directory.peers.get(&node)?.told;
         let counted = |name: &Name| (name.clone(), self.names.get(name).map_or(0, BTreeSet::len) as u64);
-        let announcement = match (told.knows, self.bytes > ANNOUNCED_BYTES_MAX) {
+        let announcement = match (told.knows, ANNOUNCED_BYTES_MAX.is_exceeded(self.bytes)) {
             (Knows::TooMany, true) => return None,
             (_, true) => Announcement::TooMany,
             (Knows::AllButChanges, false) if told.changed.is_empty() => return None,

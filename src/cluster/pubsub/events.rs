@@ -12,9 +12,9 @@ use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use crate::settings::Settings;
 use quorate_base::MISSED_CHANNEL;
+use quorate_base::bounds::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_base::events::Events;
 use quorate_base::fail_point;
-use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_machine::{ChannelMessage, Notice, Publication};
 use quorate_raft::Group;
 
@@ -60,7 +60,7 @@ struct Misses {
 
 impl Misses {
     fn add(&mut self, key: Bytes) {
-        if self.keys.len() >= PUSHES_MAX || self.bytes + key.len() > PUSHES_BYTES_MAX {
+        if PUSHES_MAX.is_reached(self.keys.len()) || PUSHES_BYTES_MAX.is_exceeded(self.bytes + key.len()) {
             self.lost += 1;
             return;
         }

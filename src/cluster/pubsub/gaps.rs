@@ -19,7 +19,8 @@ use super::delivery::ask;
 use super::{Name, PubSub, State, kind_of};
 use crate::rpc::payloads::{Kind, PubSubRequest};
 use crate::rpc::router::Router;
-use quorate_base::limits::{NOTED_CHANNEL_BYTES_MAX, NOTED_CHANNELS_MAX};
+use quorate_base::bounds::NOTED_CHANNELS_MAX;
+use quorate_base::limits::NOTED_CHANNEL_BYTES_MAX;
 use quorate_base::{MISSED_CHANNEL, NodeId};
 use quorate_machine::{ChannelMessage, Unsure};
 use quorate_raft::Group;
@@ -43,7 +44,8 @@ impl Undelivered {
         if self.is_all {
             return;
         }
-        self.is_all = self.channels.len() >= NOTED_CHANNELS_MAX || channel.len() > NOTED_CHANNEL_BYTES_MAX;
+        self.is_all =
+            NOTED_CHANNELS_MAX.is_reached(self.channels.len()) || channel.len() > NOTED_CHANNEL_BYTES_MAX;
         self.is_news |= self.is_all || self.channels.insert((kind, Bytes::copy_from_slice(channel)));
     }
 

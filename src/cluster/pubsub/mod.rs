@@ -30,7 +30,8 @@ use self::delivery::Received;
 use self::directory::Directory;
 use self::gaps::Undelivered;
 use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest};
-use quorate_base::limits::{LISTENED_BYTES_MAX, LISTENED_COST, PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::bounds::{LISTENED_BYTES_MAX, PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::limits::LISTENED_COST;
 use quorate_base::{MISSED_CHANNEL, NodeId};
 use quorate_machine::ChannelMessage;
 use quorate_machine::glob::matches;
@@ -106,7 +107,7 @@ impl Listener {
             return true;
         }
         let mut state = self.hub.inner.lock();
-        if state.bytes + cost(name) > LISTENED_BYTES_MAX {
+        if LISTENED_BYTES_MAX.is_exceeded(state.bytes + cost(name)) {
             return false;
         }
         state.bytes += cost(name);
@@ -217,7 +218,8 @@ impl State {
         };
         let weight = message.weight();
         let held = queue.bytes.fetch_add(weight, Ordering::Relaxed) + weight;
-        let sent = held <= PUSHES_BYTES_MAX && queue.messages.try_send(message).is_ok();
+        PUSHES_MAX.note_if(queue.messages.capacity() == 0);
+        let sent = !PUSHES_BYTES_MAX.is_exceeded(held) && queue.messages.try_send(message).is_ok();
         if !sent {
             queue.overflowed.notify_one();
             self.queues.remove(&id);
@@ -271,7 +273,7 @@ impl PubSub {
     /// A client's message queue, without subscriptions.
     #[must_use]
     pub fn listen(&self, id: u64) -> Listener {
-        let (sender, messages) = mpsc::channel(PUSHES_MAX);
+        let (sender, messages) = mpsc::channel(PUSHES_MAX.get());
         let (bytes, overflowed) = (Arc::<AtomicUsize>::default(), Arc::<Notify>::default());
         let queue = Queue {
             messages: sender,
@@ -409,7 +411,7 @@ mod tests {
         let hub = PubSub::default();
         let (mut one, mut two) = (hub.listen(1), hub.listen(2));
         let long = Bytes::from(vec![b'x'; 1 << 20]);
-        let names = (0..LISTENED_BYTES_MAX >> 20).map(|n| long.slice(n..));
+        let names = (0..LISTENED_BYTES_MAX.get() >> 20).map(|n| long.slice(n..));
         let taken: Vec<Bytes> = names
             .take_while(|name| one.subscribe(Kind::Channel, name))
             .collect();

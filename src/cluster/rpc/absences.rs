@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::messages::{Failure, PeerReply};
 use super::router::Router;
+use quorate_base::bounds::ENTRY_CALLS_MAX;
 use quorate_base::{Error, GroupId, NodeId};
 use quorate_raft::halting::{Contents, EntryId, Obstacle, Standing, Step};
 
@@ -168,6 +169,7 @@ impl Router {
         let (answer, reply) = oneshot::channel();
         let calls = self.inner.absences.calls.get();
         let busy = PeerReply::Failed(Failure::Busy);
+        ENTRY_CALLS_MAX.note_if(calls.is_some_and(|calls| calls.capacity() == 0));
         if calls.is_none_or(|calls| calls.try_send((group, request, answer)).is_err()) {
             return busy;
         }

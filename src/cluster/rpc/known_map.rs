@@ -7,12 +7,10 @@ use arc_swap::ArcSwap;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
+use quorate_base::bounds::PAST_MAPS_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::{ClusterMap, Slots};
 use quorate_ring::Ring;
-
-/// Earlier maps to keep. Each has some 40 KiB once slots have moved.
-const PAST_MAX: usize = 64;
 
 /// Cheap to clone.
 #[derive(Debug, Clone)]
@@ -82,7 +80,9 @@ impl KnownMap {
                 let before = std::mem::replace(known, Arc::new(map));
                 if has_moved {
                     let mut past = self.past.lock();
-                    past.truncate(PAST_MAX - 1);
+                    if PAST_MAPS_MAX.is_reached(past.len()) {
+                        past.pop_back();
+                    }
                     past.push_front(before);
                 }
             }
@@ -158,7 +158,7 @@ mod tests {
             assert!(known.learn(map(moves + 1, moves)));
         }
         let past: Vec<u64> = known.past().iter().map(|map| map.slots.given[&0]).collect();
-        assert_eq!((past.len(), past[0]), (PAST_MAX, 98));
+        assert_eq!((past.len(), past[0]), (PAST_MAPS_MAX.get(), 98));
     }
 
     #[test]

@@ -6,13 +6,12 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use quorate_base::bounds::WRITE_SAMPLES_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::Stripes;
 
 /// One of so many writes is sampled. It is a prime, so that a client that uses a few keys in turn doesn't always show the same one.
 const SAMPLE_EVERY: usize = 13;
-/// So many of a group's newest samples are kept.
-const SAMPLES_MAX: usize = 8192;
 
 /// Counts writes to the groups that are led here, by the gateway that they came from. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -57,7 +56,7 @@ impl Writers {
             .filter_map(slot)
         {
             let samples = counts.samples.entry(group).or_default();
-            if samples.len() == SAMPLES_MAX {
+            if WRITE_SAMPLES_MAX.is_reached(samples.len()) {
                 samples.pop_front();
             }
             samples.push_back(slot);

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::execute::Executor;
 use crate::rpc::router::Router;
+use quorate_base::bounds::CHORES_RUNNING_MAX;
 use quorate_base::database::shown;
 use quorate_base::{ErrorKind, GroupId, Reply};
 use quorate_machine::{Chore, ChoreKind, Command, Machine};
@@ -23,8 +24,6 @@ const LOOK_MS: u64 = 100;
 /// Pause before a chore is tried again that has failed, or had no effect.
 const FAILED_REST: Duration = Duration::from_secs(1);
 const IDLE_REST: Duration = Duration::from_millis(10);
-/// Most chores of one shard that run at once. Those that wait for a shard without a quorum hold up no other shard's.
-const RUNNING_MAX: usize = 64;
 /// Pause between two warnings.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
@@ -142,7 +141,7 @@ fn due(group: &Group, busy: &mut Busy, wait_ms: &mut u64) -> Vec<(Chore, Vec<Com
         };
         let now = now.max(shard.time());
         for (at, chore) in shard.chores(now + LOOK_MS) {
-            if running.len() >= RUNNING_MAX {
+            if CHORES_RUNNING_MAX.is_reached(running.len()) {
                 break;
             }
             if running.contains(&chore) || busy.resting.contains_key(&chore) {

@@ -13,12 +13,12 @@ use crate::rpc::absences::{Absence, EntryCall, EntryReply, EntryRequest, Halt};
 use crate::rpc::messages::PeerRequest;
 use crate::upkeep::rules::HOME;
 use quorate_base::GroupId;
+use quorate_base::bounds::ENTRY_CALLS_MAX;
 use quorate_host::blocking;
 use quorate_raft::halting::{EntryId, Gates, Obstacle, Ruling, Step, contents};
 
 const TELL_EVERY: Duration = Duration::from_millis(250);
 const SAVE_EVERY: Duration = Duration::from_secs(1);
-const CALLS_MAX: usize = 16;
 
 struct Halting {
     replicas: Replicas,
@@ -30,7 +30,7 @@ pub(super) fn start(replicas: &Replicas) {
     let Some(gates) = replicas.gates.clone() else {
         return;
     };
-    let (sender, calls) = mpsc::channel(CALLS_MAX);
+    let (sender, calls) = mpsc::channel(ENTRY_CALLS_MAX.get());
     replicas.router.pass_entry_calls_to(sender);
     quorate_host::spawn(save_progress(Arc::clone(&gates)));
     let halting = Halting {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX};
+use quorate_base::bounds::{PUSHES_BYTES_MAX, PUSHES_MAX};
 
 /// What a client has to remove from its cache.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -47,7 +47,9 @@ impl Invalidations {
                 self.by_prefix.push(key);
             }
         }
-        if self.keys.len() + self.by_prefix.len() > PUSHES_MAX || self.bytes > PUSHES_BYTES_MAX {
+        if PUSHES_MAX.is_exceeded(self.keys.len() + self.by_prefix.len())
+            || PUSHES_BYTES_MAX.is_exceeded(self.bytes)
+        {
             self.become_all();
         }
     }

@@ -47,7 +47,7 @@ pub use table::TrackingOptions;
 use crate::rpc::payloads::{TrackReply, TrackRequest};
 use crate::rpc::router::Router;
 use crate::settings::Settings;
-use quorate_base::limits::TRACKED_PREFIXES_MAX;
+use quorate_base::bounds::TRACKED_PREFIXES_MAX;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::free;
 use quorate_ring::{Placement, Ring};
@@ -238,7 +238,7 @@ impl Tracking {
             let mut state = inner.state.lock();
             let mut prefixes = state.table.prefixes();
             prefixes.extend(request.prefixes.iter().flatten().cloned());
-            if prefixes.len() > TRACKED_PREFIXES_MAX {
+            if TRACKED_PREFIXES_MAX.is_exceeded(prefixes.len()) {
                 return Err(format!(
                     "ERR a node's clients may track {TRACKED_PREFIXES_MAX} prefixes at the most"
                 ));

@@ -15,8 +15,8 @@ use smallvec::SmallVec;
 pub(crate) use own::Written;
 
 use super::inbox::{Inbox, Invalidation};
+use quorate_base::bounds::{GIVEN_UP_KEYS_MAX, TRACKED_BYTES_MAX};
 use quorate_base::database::split;
-use quorate_base::limits::TRACKED_BYTES_MAX;
 use quorate_base::{GroupId, RequestId};
 use quorate_machine::Changes;
 
@@ -85,8 +85,6 @@ type Keys = BTreeMap<GroupId, BTreeSet<Bytes>>;
 const CLIENT_BYTES: usize = size_of::<(u64, u64)>();
 /// Most entries that one call drops.
 const GIVEN_UP_AT_ONCE: usize = 1024;
-/// Most keys of a shard to unregister. Others stay registered at the source, to no effect.
-const GIVEN_UP_MAX: usize = 64 << 10;
 
 impl Table {
     /// The client begins to track, or changes its options.
@@ -184,7 +182,7 @@ impl Table {
                 None => {
                     entry.clients.push((id, self.moment));
                     self.bytes += CLIENT_BYTES;
-                    self.keep_to(keys_max, TRACKED_BYTES_MAX);
+                    self.keep_to(keys_max, TRACKED_BYTES_MAX.get());
                 }
             }
             return number;
@@ -206,14 +204,14 @@ impl Table {
         keys.insert(Bytes::copy_from_slice(key), entry);
         self.count += 1;
         self.bytes += key.len() + CLIENT_BYTES;
-        self.keep_to(keys_max, TRACKED_BYTES_MAX);
+        self.keep_to(keys_max, TRACKED_BYTES_MAX.get());
         Some(self.moment)
     }
 
     /// Drops entries while the table exceeds its limits.
     fn keep_to(&mut self, keys_max: usize, bytes_max: usize) {
         for _ in 0..GIVEN_UP_AT_ONCE {
-            if self.count <= keys_max.max(1) && self.bytes <= bytes_max {
+            if self.count <= keys_max.max(1) && !TRACKED_BYTES_MAX.note_if(self.bytes > bytes_max) {
                 break;
             }
             self.give_one_up();
@@ -266,7 +264,7 @@ impl Table {
             }
         }
         let given_up = self.given_up.entry(group).or_default();
-        if given_up.len() < GIVEN_UP_MAX {
+        if !GIVEN_UP_KEYS_MAX.is_reached(given_up.len()) {
             given_up.insert(key.clone());
         }
         self.given_up_at = Some((group, key));

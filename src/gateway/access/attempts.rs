@@ -8,6 +8,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use quorate_base::bounds::FAILED_ORIGINS_MAX;
+
 /// So many failures of an address have no consequences.
 const FREE: u32 = 10;
 /// What each further one adds to the wait, and the longest wait.
@@ -16,8 +18,6 @@ const STEP: Duration = Duration::from_millis(20);
 const WAIT_MAX: Duration = Duration::from_millis(200);
 /// After this time without a failure, an address begins anew.
 const KEPT_FOR: Duration = Duration::from_secs(60);
-/// How many addresses are remembered: the last ones.
-const ORIGINS_MAX: usize = 1024;
 
 #[derive(Debug, Clone, Copy)]
 struct Failures {
@@ -63,7 +63,7 @@ impl Attempts {
         let Some(origin) = origin(client) else { return 1 };
         let now = Instant::now();
         let mut all = self.by_origin.lock();
-        if all.len() >= ORIGINS_MAX && !all.contains_key(&origin) {
+        if FAILED_ORIGINS_MAX.is_reached(all.len()) && !all.contains_key(&origin) {
             let oldest = all.iter().min_by_key(|(_, failures)| failures.last);
             if let Some(oldest) = oldest.map(|(origin, _)| *origin) {
                 all.remove(&oldest);
@@ -121,11 +121,12 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_number_of_remembered_addresses_is_bounded() {
         let attempts = Attempts::default();
-        for network in 0..2 * ORIGINS_MAX {
+        for network in 0..2 * FAILED_ORIGINS_MAX.get() {
             attempts.note(&format!("[2001:db8:0:{network:x}::1]:1"), None);
             tokio::time::advance(Duration::from_millis(1)).await;
         }
-        assert_eq!(attempts.by_origin.lock().len(), ORIGINS_MAX);
+        assert_eq!(attempts.by_origin.lock().len(), FAILED_ORIGINS_MAX.get());
         assert_eq!(origin("[2001:db8::1]:1"), origin("[2001:db8::ffff:2]:3"));
+        FAILED_ORIGINS_MAX.assert_reached();
     }
 }

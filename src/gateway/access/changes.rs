@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::accounts::{Account, Accounts, DEFAULT};
 use super::user::User;
 use quorate_base::Reply;
-use quorate_base::limits::USERS_BYTES_MAX;
+use quorate_base::bounds::USERS_BYTES_MAX;
 use quorate_cluster::Node;
 use quorate_host::random_u64;
 use quorate_machine::users::UsersChange;
@@ -78,7 +78,7 @@ pub(crate) async fn change<T>(
                 .map(|(name, user)| (Bytes::copy_from_slice(&name), user.rules()))
                 .collect(),
         };
-        if users.weight() + change.weight() > USERS_BYTES_MAX {
+        if USERS_BYTES_MAX.is_exceeded(users.weight() + change.weight()) {
             return Err(Reply::err(format!(
                 "ERR all users together may have {USERS_BYTES_MAX} bytes of rules"
             )));

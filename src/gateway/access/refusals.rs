@@ -8,12 +8,12 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use quorate_base::bounds::ACL_LOG_ENTRIES_MAX;
 use quorate_base::{Millis, Reply};
 
 /// The values of [`Refusal::reason`].
 const REASONS: [&str; 4] = ["auth", "command", "key", "channel"];
 
-pub(crate) const ENTRIES_MAX: usize = 128;
 /// As in Redis: only the newest entries are compared with a new one, and only for this time.
 const COMPARED: usize = 10;
 const SAME_FOR: Duration = Duration::from_secs(60);
@@ -86,7 +86,9 @@ impl Refusals {
             at: now,
             client,
         });
-        entries.truncate(ENTRIES_MAX);
+        if ACL_LOG_ENTRIES_MAX.is_exceeded(entries.len()) {
+            entries.pop_back();
+        }
     }
 
     fn counter(&self, reason: &str) -> Option<&AtomicU64> {

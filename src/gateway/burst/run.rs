@@ -8,7 +8,8 @@ use super::first_page::is_first_page;
 use super::order::{Order, after_failure};
 use super::{Item, discarded, note_writes, only, reached};
 use quorate_base::Reply;
-use quorate_base::limits::{BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use quorate_base::bounds::BURST_COMMANDS_MAX;
+use quorate_base::limits::{LARGE_BYTES, PIPELINE_REPLIES_BYTES};
 use quorate_cluster::{Execution, MoveWaits, Node};
 use quorate_machine::Command;
 use quorate_ring::Ring;
@@ -61,7 +62,7 @@ pub(crate) async fn run(
         order,
         wrote,
         bytes: 0,
-        reads_max: BURST_COMMANDS_MAX,
+        reads_max: BURST_COMMANDS_MAX.get(),
         waits: None,
         may_join: !node.users().has_feeds() || node.knows_segments(),
         is_full: false,

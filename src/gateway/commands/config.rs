@@ -7,16 +7,15 @@ use bytes::Bytes;
 
 use crate::access::accounts::{Accounts, DEFAULT};
 use crate::access::changes::{Edit, change};
-use crate::access::{file, refusals};
+use crate::access::file;
 use crate::catalogue::errors::text;
 use crate::catalogue::help;
 use crate::connections::limits::clients_max;
 use crate::connections::output::STALL;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_base::limits::{
-    BULK_BYTES_MAX, COMMAND_BYTES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX, TXN_BYTES_MAX,
-};
+use quorate_base::bounds::{ACL_LOG_ENTRIES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX};
+use quorate_base::limits::{BULK_BYTES_MAX, COMMAND_BYTES_MAX, TXN_BYTES_MAX};
 use quorate_cluster::{Node, Setting, SettingValue, status};
 use quorate_host::backlog;
 use quorate_machine::glob::matches;
@@ -42,7 +41,7 @@ const TABLE: &[(&str, Value)] = &[
     ),
     (
         "acllog-max-len",
-        Value::Computed(|_| refusals::ENTRIES_MAX.to_string()),
+        Value::Computed(|_| ACL_LOG_ENTRIES_MAX.get().to_string()),
     ),
     ("appendonly", Value::Fixed("no")),
     ("bind", Value::Computed(|node| address(node).0)),

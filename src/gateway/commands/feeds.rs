@@ -3,8 +3,9 @@
 use bytes::Bytes;
 
 use crate::catalogue::help;
+use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::{key_in, name_of, split};
-use quorate_base::limits::{FEED_PREFIX_BYTES_MAX, FEEDS_MAX};
+use quorate_base::limits::FEED_PREFIX_BYTES_MAX;
 use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Node, new_feed};
 use quorate_machine::NOT_FINAL;
@@ -56,7 +57,7 @@ fn options(node: &Node, name: &[u8], args: &[Bytes]) -> std::result::Result<Opti
 /// Replies when the feed gets all later changes.
 async fn create(node: &Node, key: &Bytes, options: Options, number: Number) -> Result<Reply> {
     let users = node.cluster_users().newest_users().await?;
-    if users.feeds().filter(|other| other.key != key).count() >= FEEDS_MAX {
+    if FEEDS_MAX.is_reached(users.feeds().filter(|other| other.key != key).count()) {
         return Ok(Reply::err(format!(
             "ERR a cluster may have {FEEDS_MAX} feeds. Drop one, or let several groups read the same"
         )));

@@ -7,7 +7,8 @@ use tokio::time::Instant;
 
 use crate::catalogue::errors::{arity, text};
 use crate::catalogue::{facts, table};
-use quorate_base::limits::{FUNCTIONS_BYTES_MAX, FUNCTIONS_RESTORE_MS_MAX};
+use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
+use quorate_base::limits::FUNCTIONS_RESTORE_MS_MAX;
 use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
 use quorate_machine::glob;
@@ -205,7 +206,7 @@ async fn restore(node: &Node, args: &[Bytes], is_repeated: bool) -> Answer {
         }
         let library = try_library(node, &code).await?;
         bytes += library.weight();
-        if bytes > FUNCTIONS_BYTES_MAX {
+        if FUNCTIONS_BYTES_MAX.is_exceeded(bytes) {
             return Err(too_much());
         }
         libraries.push(library);

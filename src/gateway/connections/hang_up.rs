@@ -14,6 +14,7 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
+use quorate_base::bounds::{NODE_READ_AHEAD_PARTS_MAX, READ_AHEAD_PARTS_MAX};
 use quorate_cluster::Node;
 use quorate_cluster::caller::Caller;
 use quorate_cluster::lazy_timeout::if_quick;
@@ -33,10 +34,6 @@ const STALLED: Duration = Duration::from_secs(1);
 
 /// The end of the stream comes after all that the client has sent, so that has to be read. It is read in parts of this size.
 const PART_BYTES: usize = 64 << 10;
-/// Most parts after the first for one connection. They are more than the kernels of both sides hold by default.
-const PARTS_MAX: usize = 256;
-/// The same for all connections of a node together.
-pub(crate) const NODE_PARTS_MAX: usize = 2048;
 
 pub(crate) struct HangUp {
     pub caller: Caller,
@@ -128,14 +125,7 @@ impl HangUp {
 
     /// Whether more may be read into the buffer. Beyond the first part, it `may_grow` as far as the limits allow.
     pub(crate) fn make_room(&mut self, buffer: &BytesMut, may_grow: bool) -> bool {
-        while buffer.len() >= (self.parts.len() + 1) * PART_BYTES {
-            let wanted = (may_grow && self.parts.len() < PARTS_MAX).then(|| Arc::clone(&self.node_parts));
-            let Some(Ok(part)) = wanted.map(Semaphore::try_acquire_owned) else {
-                return false;
-            };
-            self.parts.push(part);
-        }
-        true
+        reserve_parts(&mut self.parts, &self.node_parts, buffer.len(), may_grow)
     }
 
     async fn read(&mut self, stream: &mut Stream, buffer: &mut BytesMut) {
@@ -144,5 +134,56 @@ impl HangUp {
             // The session's next read finds the end again.
             Ok(0) | Err(_) => self.caller.hang_up(),
         }
+    }
+}
+
+/// Adds parts until there is room behind so many bytes. Returns whether there is.
+fn reserve_parts(
+    parts: &mut Vec<OwnedSemaphorePermit>,
+    node_parts: &Arc<Semaphore>,
+    bytes: usize,
+    may_grow: bool,
+) -> bool {
+    while bytes >= (parts.len() + 1) * PART_BYTES {
+        if !may_grow || READ_AHEAD_PARTS_MAX.is_reached(parts.len()) {
+            return false;
+        }
+        let Ok(part) = Arc::clone(node_parts).try_acquire_owned() else {
+            NODE_READ_AHEAD_PARTS_MAX.note_reached();
+            return false;
+        };
+        parts.push(part);
+    }
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reading_ahead_is_limited_for_each_connection_and_for_all() {
+        let (of_one, of_all) = (READ_AHEAD_PARTS_MAX.get(), NODE_READ_AHEAD_PARTS_MAX.get());
+        let node_parts = Arc::new(Semaphore::new(of_all));
+        let mut connections: Vec<_> = (0..of_all / of_one).map(|_| Vec::new()).collect();
+        for parts in &mut connections {
+            assert!(reserve_parts(parts, &node_parts, of_one * PART_BYTES, true));
+            assert!(!reserve_parts(
+                parts,
+                &node_parts,
+                (of_one + 1) * PART_BYTES,
+                true
+            ));
+        }
+        READ_AHEAD_PARTS_MAX.assert_reached();
+        let mut last = Vec::new();
+        assert!(
+            reserve_parts(&mut last, &node_parts, PART_BYTES - 1, true),
+            "the first part is free"
+        );
+        assert!(!reserve_parts(&mut last, &node_parts, PART_BYTES, true));
+        NODE_READ_AHEAD_PARTS_MAX.assert_reached();
+        connections.pop();
+        assert!(reserve_parts(&mut last, &node_parts, PART_BYTES, true));
     }
 }

@@ -12,9 +12,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
 use quorate_base::Reply;
-use quorate_base::limits::{
-    COMMAND_BYTES_MAX, LARGE_BYTES, LARGE_COMMANDS_BYTES_MAX, LARGE_QUEUES_BYTES_MAX,
-};
+use quorate_base::bounds::{LARGE_COMMANDS_BYTES_MAX, LARGE_QUEUES_BYTES_MAX};
+use quorate_base::limits::{COMMAND_BYTES_MAX, LARGE_BYTES};
 
 /// A client that has a ticket and sends nothing for this long is disconnected.
 const STALL: Duration = Duration::from_secs(10);
@@ -59,8 +58,8 @@ impl Ticket {
 impl Default for Large {
     fn default() -> Self {
         Large {
-            commands: Arc::new(Semaphore::new(LARGE_COMMANDS_BYTES_MAX / PIECE_BYTES)),
-            queues: Arc::new(Semaphore::new(LARGE_QUEUES_BYTES_MAX / PIECE_BYTES)),
+            commands: Arc::new(Semaphore::new(LARGE_COMMANDS_BYTES_MAX.get() / PIECE_BYTES)),
+            queues: Arc::new(Semaphore::new(LARGE_QUEUES_BYTES_MAX.get() / PIECE_BYTES)),
         }
     }
 }
@@ -70,13 +69,14 @@ impl Large {
     #[must_use]
     pub(crate) fn bytes(&self) -> usize {
         let free = self.commands.available_permits() + self.queues.available_permits();
-        LARGE_COMMANDS_BYTES_MAX + LARGE_QUEUES_BYTES_MAX - free * PIECE_BYTES
+        LARGE_COMMANDS_BYTES_MAX.get() + LARGE_QUEUES_BYTES_MAX.get() - free * PIECE_BYTES
     }
 
     /// Waits for a ticket for a command of at most this size; first come, first served. To avoid deadlocks, a client must not hold another
     /// ticket meanwhile. Never `None` while the node runs.
     pub(crate) async fn ticket(&self, bytes: usize) -> Option<Ticket> {
         let pieces = u32::try_from(bytes.min(COMMAND_BYTES_MAX) / PIECE_BYTES).ok()?;
+        LARGE_COMMANDS_BYTES_MAX.note_if(self.commands.available_permits() < pieces as usize);
         let room = Arc::clone(&self.commands).acquire_many_owned(pieces).await.ok()?;
         let until = Instant::now() + TICKET;
         Some(Ticket { _room: room, until })
@@ -98,6 +98,7 @@ impl Large {
             return Ok(());
         }
         let Ok(more) = Arc::clone(&self.queues).try_acquire_many_owned(more) else {
+            LARGE_QUEUES_BYTES_MAX.note_reached();
             return Err(Reply::err(format!(
                 "TRYAGAIN the transactions that clients of this node have queued may have {LARGE_QUEUES_BYTES_MAX} bytes in all"
             )));
@@ -125,6 +126,7 @@ mod tests {
         assert!(futures::poll!(&mut fourth).is_pending());
         drop(second);
         assert!(fourth.await.is_some() && large.bytes() > COMMAND_BYTES_MAX);
+        LARGE_COMMANDS_BYTES_MAX.assert_reached();
     }
 
     #[test]
@@ -132,14 +134,15 @@ mod tests {
         let large = Large::default();
         let (mut small, mut one, mut two) = (None, None, None);
         assert!(large.fit(&mut small, LARGE_BYTES).is_ok() && small.is_none());
-        assert!(large.fit(&mut one, LARGE_QUEUES_BYTES_MAX / 2).is_ok());
-        assert!(large.fit(&mut one, LARGE_QUEUES_BYTES_MAX).is_ok());
+        assert!(large.fit(&mut one, LARGE_QUEUES_BYTES_MAX.get() / 2).is_ok());
+        assert!(large.fit(&mut one, LARGE_QUEUES_BYTES_MAX.get()).is_ok());
         assert!(
-            large.fit(&mut one, LARGE_QUEUES_BYTES_MAX).is_ok(),
+            large.fit(&mut one, LARGE_QUEUES_BYTES_MAX.get()).is_ok(),
             "it has the room"
         );
         assert!(large.fit(&mut two, 2 * LARGE_BYTES).is_err());
         drop(one);
-        assert!(large.fit(&mut two, LARGE_QUEUES_BYTES_MAX).is_ok());
+        assert!(large.fit(&mut two, LARGE_QUEUES_BYTES_MAX.get()).is_ok());
+        LARGE_QUEUES_BYTES_MAX.assert_reached();
     }
 }

@@ -24,7 +24,7 @@ use tokio::time::{Instant, timeout};
 
 use super::clients::Client;
 use super::loans::Lent;
-use quorate_base::limits::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
+use quorate_base::bounds::{OUTPUT_BYTES_MAX, OUTPUTS_BYTES_MAX};
 use quorate_host::Stream;
 
 /// A client that reads nothing for this long while the output buffers are over their limits is disconnected.
@@ -54,8 +54,8 @@ impl Default for Outputs {
     fn default() -> Self {
         Outputs {
             bytes: AtomicUsize::new(0),
-            one_max: OUTPUT_BYTES_MAX,
-            all_max: OUTPUTS_BYTES_MAX,
+            one_max: OUTPUT_BYTES_MAX.get(),
+            all_max: OUTPUTS_BYTES_MAX.get(),
         }
     }
 }
@@ -153,7 +153,8 @@ impl Output {
     pub(crate) fn fits(&self) -> bool {
         let all = &self.all;
         self.waiting.is_empty()
-            || (self.held <= self.most() && all.bytes.load(Ordering::Relaxed) <= all.all_max)
+            || !(OUTPUT_BYTES_MAX.note_if(self.held > self.most())
+                || OUTPUTS_BYTES_MAX.note_if(all.bytes.load(Ordering::Relaxed) > all.all_max))
     }
 
     /// The most memory that the waiting replies may take.
@@ -533,6 +534,7 @@ mod tests {
         assert!(begun.elapsed() <= STALL + 2 * CHECK_INTERVAL);
         drop(output);
         assert_eq!(all.bytes.load(Ordering::Relaxed), 0, "its memory is freed");
+        OUTPUT_BYTES_MAX.assert_reached();
     }
 
     #[tokio::test(start_paused = true)]
@@ -552,5 +554,6 @@ mod tests {
         assert!(idle.exchange(&mut idle_stream, None).await.is_err());
         drop(idle);
         assert!(slow.make_room(&mut slow_stream).await.is_ok());
+        OUTPUTS_BYTES_MAX.assert_reached();
     }
 }

@@ -23,7 +23,8 @@ use crate::connections::output::{Exchanged, Output};
 use crate::observe::audit::Pending;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use quorate_base::bounds::BURST_COMMANDS_MAX;
+use quorate_base::limits::{BURST_BYTES_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
 use quorate_cluster::caller::{Caller, Waiting};
 use quorate_cluster::{Node, sent, traces};
 use quorate_host::{Stream, elsewhere};
@@ -191,7 +192,7 @@ impl Session {
     fn take(&mut self) {
         let mut all = VecDeque::new();
         let (mut commands, mut bytes) = (0, 0);
-        while all.len() < BURST_COMMANDS_MAX && commands < BURST_COMMANDS_MAX && bytes < BURST_BYTES_MAX {
+        while !BURST_COMMANDS_MAX.is_reached(all.len().max(commands)) && bytes < BURST_BYTES_MAX {
             let Some(request) = self.reader.next(&mut self.buffer) else {
                 break;
             };

@@ -11,12 +11,11 @@ use tokio::time::Instant;
 
 use super::stats::Stats;
 use quorate_base::Millis;
+use quorate_base::bounds::TRAFFIC_POINTS_MAX;
 use quorate_cluster::TrafficPoint;
 
 /// Length of a step.
 const STEP: Duration = Duration::from_secs(5);
-/// The steps of an hour.
-const POINTS_MAX: usize = 720;
 /// Range of the latencies, in microseconds.
 const MICROS_MIN: u64 = 1;
 const MICROS_MAX: u64 = 60_000_000;
@@ -67,7 +66,7 @@ impl History {
         // `CONFIG RESETSTAT` lowers the totals.
         let a_second = |which: usize| totals[which].saturating_sub(before[which]) * 1000 / millis.max(1);
         let latencies = self.latencies();
-        if steps.points.len() >= POINTS_MAX {
+        if TRAFFIC_POINTS_MAX.is_reached(steps.points.len()) {
             steps.points.pop_front();
         }
         steps.points.push_back(TrafficPoint {
@@ -132,13 +131,14 @@ mod tests {
         );
         let near = |micros: Option<u64>| micros.is_some_and(|micros| (990..1_010).contains(&micros));
         assert!(near(first.p50_us) && near(first.p99_us), "{first:?}");
-        for _ in 0..POINTS_MAX {
+        for _ in 0..TRAFFIC_POINTS_MAX.get() {
             tokio::time::advance(STEP).await;
             history.sample(&stats, &clients, 0, 9_000);
         }
         let hour = history.newest(usize::MAX);
         assert_eq!(history.newest(2).len(), 2);
-        assert_eq!((hour.len(), hour[0].at), (POINTS_MAX, 9_000));
+        assert_eq!((hour.len(), hour[0].at), (TRAFFIC_POINTS_MAX.get(), 9_000));
         assert_eq!((hour[0].commands, hour[0].p99_us), (0, None));
+        TRAFFIC_POINTS_MAX.assert_reached();
     }
 }

@@ -8,13 +8,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::time::Instant;
 
+use quorate_base::bounds::HOT_KEYS_MAX;
 use quorate_base::database;
 use quorate_machine::{Command, Touches};
 
 /// One of this many commands is sampled. A prime, so that a regular pattern of commands doesn't hide some of them.
 const ONE_OF: usize = 257;
-/// Counters, and the most keys of one command that are counted.
-const COUNTERS_MAX: usize = 64;
 const KEYS_OF_ONE_MAX: usize = 16;
 /// Longer keys count as the same if they begin alike.
 const KEY_BYTES_MAX: usize = 128;
@@ -113,7 +112,7 @@ impl Sketch {
             writes,
             others: 0,
         };
-        if self.counters.len() < COUNTERS_MAX {
+        if !HOT_KEYS_MAX.is_reached(self.counters.len()) {
             self.counters.push(new);
         } else if let Some(lowest) = self.counters.iter_mut().min_by_key(|counter| counter.uses) {
             new.uses += lowest.uses;

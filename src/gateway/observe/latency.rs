@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use super::stats::Stats;
 use crate::catalogue::errors::{arity, text};
 use crate::catalogue::help;
-use quorate_base::limits::LATENCY_SAMPLES_MAX;
+use quorate_base::bounds::LATENCY_SAMPLES_MAX;
 use quorate_base::{Millis, Reply};
 
 /// The event of a slow command.
@@ -52,7 +52,7 @@ impl Latency {
             Some((last, longest)) if *last >= second => *longest = (*longest).max(millis),
             _ => event.samples.push_back((second, millis)),
         }
-        if event.samples.len() > LATENCY_SAMPLES_MAX {
+        if LATENCY_SAMPLES_MAX.is_exceeded(event.samples.len()) {
             event.samples.pop_front();
         }
     }
@@ -221,7 +221,7 @@ mod tests {
         let Reply::Array(history) = latency.history(COMMAND) else {
             unreachable!("an array");
         };
-        assert_eq!(history.len(), LATENCY_SAMPLES_MAX);
+        assert_eq!(history.len(), LATENCY_SAMPLES_MAX.get());
         assert_eq!(history[0], Reply::Array(vec![Reply::Int(40), Reply::Int(40)]));
         let latest = vec![
             Reply::bulk(COMMAND),
@@ -237,6 +237,7 @@ mod tests {
         assert_eq!(latency.reset(&[Bytes::from_static(b"other")]), Reply::Int(0));
         assert_eq!(latency.reset(&[]), Reply::Int(1));
         assert_eq!(latency.latest(), Reply::Array(Vec::new()));
+        LATENCY_SAMPLES_MAX.assert_reached();
     }
 
     #[test]

@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use super::breakdown::{self, Part, Told, int};
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::{facts, help, table};
-use quorate_base::limits::{EXPLAINED_MAX, SLOWLOG_ARG_BYTES_MAX, SLOWLOG_ARGS_MAX, SLOWLOG_LEN_MAX};
+use quorate_base::bounds::SLOWLOG_LEN_MAX;
+use quorate_base::limits::{EXPLAINED_MAX, SLOWLOG_ARG_BYTES_MAX, SLOWLOG_ARGS_MAX};
 use quorate_base::{Millis, NodeId, Reply};
 use quorate_cluster::SlowRequests;
 use quorate_cluster::sent::Sent;
@@ -150,8 +151,9 @@ pub(crate) fn count(args: &[Bytes]) -> Result<usize, Reply> {
 impl Slowlog {
     /// Adds an entry for a slow request, and keeps the newest `most` entries.
     pub(crate) fn note(&self, slow: Slow<'_>, most: usize) {
-        let most = most.min(SLOWLOG_LEN_MAX);
+        let most = most.min(SLOWLOG_LEN_MAX.get());
         let mut inner = self.inner.lock();
+        SLOWLOG_LEN_MAX.note_if(inner.entries.len() >= SLOWLOG_LEN_MAX.get());
         let oldest = (inner.entries.len() >= most)
             .then(|| inner.entries.pop_back())
             .flatten();

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 use super::families::Families;
 use crate::catalogue::table::GATEWAY_COMMANDS;
 use quorate_base::Reply;
-use quorate_base::limits::{ERROR_KIND_BYTES_MAX, ERROR_KINDS_MAX};
+use quorate_base::bounds::ERROR_KINDS_MAX;
+use quorate_base::limits::ERROR_KIND_BYTES_MAX;
 use quorate_host::Stripes;
 use quorate_machine::commands::{self, COMMANDS, Spec};
 
@@ -208,7 +209,7 @@ impl Stats {
         let mut errors = self.errors.lock();
         if let Some(count) = errors.get_mut(kind) {
             *count += 1;
-        } else if errors.len() < ERROR_KINDS_MAX {
+        } else if !ERROR_KINDS_MAX.is_reached(errors.len()) {
             errors.insert(kind.to_owned(), 1);
         }
     }

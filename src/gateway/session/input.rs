@@ -8,7 +8,8 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::gathering::Gathering;
 use crate::connections::large::Ticket;
-use quorate_base::limits::{BURST_BYTES_MAX, BURST_COMMANDS_MAX};
+use quorate_base::bounds::BURST_COMMANDS_MAX;
+use quorate_base::limits::BURST_BYTES_MAX;
 use quorate_base::resp::RequestReader;
 
 /// Usual size of a connection's read buffer.
@@ -97,7 +98,7 @@ impl Input {
     pub(crate) fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
         requests.shrink_to(REQUESTS_KEPT);
         let mut taken = 0;
-        while requests.len() < BURST_COMMANDS_MAX && taken < BURST_BYTES_MAX {
+        while !BURST_COMMANDS_MAX.is_reached(requests.len()) && taken < BURST_BYTES_MAX {
             match self.reader.next(&mut self.buffer) {
                 Ok(Some(request)) => {
                     taken += request.iter().map(Bytes::len).sum::<usize>();

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use crate::burst::{self, Item};
-use quorate_base::limits::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
+use quorate_base::bounds::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
 use quorate_cluster::Node;
 use quorate_machine::Command;
 use quorate_machine::commands::Spec;
@@ -35,7 +35,8 @@ impl Leases {
         self.releases.retain(|other| *other != release);
         self.releases.push_back(release);
         let mut bytes: usize = self.releases.iter().map(Command::weight).sum();
-        while self.releases.len() > SESSION_LOCKS_MAX || bytes > SESSION_LOCKS_BYTES_MAX {
+        while SESSION_LOCKS_MAX.is_exceeded(self.releases.len()) || SESSION_LOCKS_BYTES_MAX.is_exceeded(bytes)
+        {
             let Some(oldest) = self.releases.pop_front() else {
                 break;
             };

@@ -12,7 +12,7 @@ use crate::commands::cluster::is_event_of_other;
 use crate::connections::clients::Client;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_base::limits::LISTENED_BYTES_MAX;
+use quorate_base::bounds::LISTENED_BYTES_MAX;
 use quorate_base::resp::Protocol;
 use quorate_cluster::{Kind, Listener, Message, Node};
 

@@ -10,7 +10,8 @@ use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
 use crate::values::{Text, Value, ValueRef, hash};
 use quorate_base::Millis;
-use quorate_base::limits::{EXPIRE_KEYS_MAX, LONG_WORK_ITEMS};
+use quorate_base::bounds::EXPIRE_KEYS_MAX;
+use quorate_base::limits::LONG_WORK_ITEMS;
 
 /// Bytes that take about as long to copy a few times as a key takes to be written.
 pub(crate) const ITEM_BYTES: usize = 1 << 10;
@@ -238,7 +239,7 @@ impl<'a> Estimate<'a> {
     /// The same for the hashes of a sweep.
     pub(crate) fn of_sweep(&mut self) -> usize {
         let Some(now) = self.expired_by else { return 0 };
-        let hashes = self.keyspace.expiring_fields(now).take(EXPIRE_KEYS_MAX);
+        let hashes = self.keyspace.expiring_fields(now).take(EXPIRE_KEYS_MAX.get());
         let keys: Vec<Bytes> = hashes.map(|(_, key)| key).collect();
         self.of_expired(&keys)
     }

@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Change, Filter, Piece, RankedChanges};
 use crate::Rules;
+use quorate_base::bounds::CAPTURED_BYTES_MAX;
 use quorate_base::database::split;
-use quorate_base::limits::{CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
+use quorate_base::limits::FEED_PAGE_BYTES;
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -151,7 +152,7 @@ impl Queue {
         self.head.end += 1;
         self.bytes += record.weight();
         self.records.push_back(Arc::new(record));
-        if self.bytes > CAPTURED_BYTES_MAX {
+        if CAPTURED_BYTES_MAX.is_exceeded(self.bytes) {
             (self.records, self.bytes) = Default::default();
         }
     }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use crate::Libraries;
 use crate::rdb::trailer;
 use quorate_base::Reply;
-use quorate_base::limits::FUNCTIONS_BYTES_MAX;
+use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 
 /// What a library takes in memory besides its code, at least: it has a name and one or more functions.
 const LIBRARY_COST: usize = 64;
@@ -47,11 +47,11 @@ pub fn dumped_codes(payload: &[u8]) -> Result<Vec<Bytes>, Reply> {
             return Err(Reply::err("ERR given type is not a function"));
         }
         rest = after;
-        let room = FUNCTIONS_BYTES_MAX.saturating_sub(bytes);
+        let room = FUNCTIONS_BYTES_MAX.get().saturating_sub(bytes);
         let code = take_string(&mut rest, room);
         let code = code.ok_or_else(|| Reply::err("ERR Failed loading library blob"))?;
         bytes += LIBRARY_COST + code.len();
-        if bytes > FUNCTIONS_BYTES_MAX {
+        if FUNCTIONS_BYTES_MAX.is_exceeded(bytes) {
             return Err(too_much());
         }
         codes.push(code);
@@ -162,7 +162,7 @@ mod tests {
         }
         // Empty libraries are small in a dump, but take far more memory once they are loaded.
         let empty = |count| codes(&b"\xf5\x00".repeat(count)).map(|codes| codes.len());
-        let most = FUNCTIONS_BYTES_MAX / LIBRARY_COST;
+        let most = FUNCTIONS_BYTES_MAX.get() / LIBRARY_COST;
         assert_eq!(empty(most), Ok(most));
         assert_eq!(empty(most + 1), Err(too_much()));
         let whole = trailer::seal(b"\xf5\x01x".to_vec());

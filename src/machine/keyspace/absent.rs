@@ -7,8 +7,8 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use crate::arrangement::Arrangement;
 use crate::key_table::KeyTable;
+use quorate_base::bounds::ABSENT_KEYS_MAX;
 use quorate_base::database::split;
-use quorate_base::limits::WATCHED_KEYS_MAX;
 use quorate_base::{Mutant, mutant};
 
 /// The fields of a key's [`Condition::Absent`](crate::Condition::Absent) at some moment.
@@ -48,7 +48,7 @@ impl AbsentKeys {
             return;
         }
         let since = self.older.remove(&id).unwrap_or(now);
-        if self.newer.len() >= WATCHED_KEYS_MAX {
+        if ABSENT_KEYS_MAX.is_reached(self.newer.len()) {
             self.older = take(&mut self.newer);
         }
         self.newer.insert(id, since);
@@ -120,12 +120,12 @@ mod tests {
             },
         );
         let key = |number: usize| number.to_string().into_bytes();
-        for number in 0..=2 * WATCHED_KEYS_MAX {
+        for number in 0..=2 * ABSENT_KEYS_MAX.get() {
             keys.add(&key(number), since);
         }
-        assert!(!keys.is_unwritten(&key(WATCHED_KEYS_MAX - 1), since));
-        assert!(keys.is_unwritten(&key(WATCHED_KEYS_MAX), since));
-        keys.note(&key(WATCHED_KEYS_MAX));
-        assert!(!keys.is_unwritten(&key(WATCHED_KEYS_MAX), since));
+        assert!(!keys.is_unwritten(&key(ABSENT_KEYS_MAX.get() - 1), since));
+        assert!(keys.is_unwritten(&key(ABSENT_KEYS_MAX.get()), since));
+        keys.note(&key(ABSENT_KEYS_MAX.get()));
+        assert!(!keys.is_unwritten(&key(ABSENT_KEYS_MAX.get()), since));
     }
 }

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Stored;
 use quorate_base::Millis;
-use quorate_base::limits::{REPORTED_READS_BYTES_MAX, REPORTED_READS_MAX};
+use quorate_base::bounds::{REPORTED_READS_BYTES_MAX, REPORTED_READS_MAX};
 
 /// What is recorded about the uses of keys, which depends on the eviction policy.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -146,8 +146,8 @@ impl Access {
         let coarse = |uses: u32| ((uses >> 8) / REPORT_SECONDS, uses & 0xff);
         if self.counted.needs_reads() && coarse(uses) != coarse(before) {
             let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
-            if unreported.reads.len() < REPORTED_READS_MAX
-                && unreported.bytes + key.len() <= REPORTED_READS_BYTES_MAX
+            if !REPORTED_READS_MAX.is_reached(unreported.reads.len())
+                && !REPORTED_READS_BYTES_MAX.is_exceeded(unreported.bytes + key.len())
             {
                 unreported.bytes += key.len();
                 unreported.reads.push((Bytes::copy_from_slice(key), uses));
@@ -398,6 +398,11 @@ mod tests {
         let (mut access, keyspace) = (access(Counted::Last, 0), keyspace());
         let [key, ..] = keys(&keyspace);
         (1..10_000).for_each(|n| access.read(b"a", key, n * 5000));
-        assert_eq!(access.take_unreported().len(), REPORTED_READS_MAX);
+        assert_eq!(access.take_unreported().len(), REPORTED_READS_MAX.get());
+        REPORTED_READS_MAX.assert_reached();
+        let long = vec![b'a'; REPORTED_READS_BYTES_MAX.get() / 4];
+        (10_000..10_010).for_each(|n| access.read(&long, key, n * 5000));
+        assert_eq!(access.take_unreported().len(), 4);
+        REPORTED_READS_BYTES_MAX.assert_reached();
     }
 }

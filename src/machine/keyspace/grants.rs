@@ -9,10 +9,11 @@
 //! happened to the key since: it needn't be remembered. An entry has commands of many clients, and may grant the same lock to several of
 //! them one after another, hence the counter. Tokens have 53 bits, because some clients read integers as doubles.
 
+use quorate_base::bounds::ENTRY_LOCKS_MAX;
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
 const COUNTER_BITS: u32 = 13;
-const COUNTER_MAX: u64 = (1 << COUNTER_BITS) - 1;
+const _: () = assert!(ENTRY_LOCKS_MAX.normal() == 1 << COUNTER_BITS);
 
 /// A version that no key can exceed within `ms` after the highest one was `version`.
 #[must_use]
@@ -64,7 +65,7 @@ impl Grants {
                 "ERR a lock can't be taken in one transaction with scripts, or with commands that read several shards, such as RENAME",
             ));
         }
-        if self.next > COUNTER_MAX {
+        if ENTRY_LOCKS_MAX.is_reached(self.next as usize) {
             return Err(Reply::err("TRYAGAIN too many locks are taken at once"));
         }
         let counter = self.next;
@@ -103,7 +104,8 @@ mod tests {
     fn an_entry_without_tokens_left_refuses_instead_of_repeating_one() {
         let mut grants = Grants::default().within(7);
         let all: Vec<u64> = std::iter::from_fn(|| grants.token().ok()).collect();
-        assert_eq!(all.len() as u64, COUNTER_MAX + 1);
+        assert_eq!(all.len(), ENTRY_LOCKS_MAX.get());
+        ENTRY_LOCKS_MAX.assert_reached();
         assert!(grants.within(8).token().ok() > all.last().copied());
         let mut none = Grants::NONE;
         assert!(none.token().is_err());

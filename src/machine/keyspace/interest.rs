@@ -10,7 +10,7 @@ use super::absent::AbsentKeys;
 use super::tracked::Tracked;
 use crate::commands::Need;
 use crate::notices::Notices;
-use quorate_base::limits::PUSHES_MAX;
+use quorate_base::bounds::PUSHES_MAX;
 use quorate_base::{Mutant, RequestId, mutant};
 
 /// The blocked clients at a key.
@@ -71,7 +71,7 @@ impl WriteWatch {
         }
         self.tracked.note(key);
         match &mut self.listed {
-            Some(Listed::Keys(keys)) if keys.len() < PUSHES_MAX => {
+            Some(Listed::Keys(keys)) if !PUSHES_MAX.is_reached(keys.len()) => {
                 keys.push((Key::from(key), self.tracked.writer()));
             }
             Some(listed) => *listed = Listed::All,

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use quorate_base::RequestId;
+use quorate_base::bounds::{PUSHES_BYTES_MAX, PUSHES_MAX, TRACKED_KEYS_MAX};
 use quorate_base::database::{LEDGERS, split};
-use quorate_base::limits::{PUSHES_BYTES_MAX, PUSHES_MAX, TRACKED_KEYS_MAX};
 
 /// Identifies the tracker of a gateway. A process never uses an id twice.
 pub type TrackerId = u64;
@@ -65,7 +65,7 @@ impl Tracker {
             return;
         }
         self.bytes += key.len();
-        if self.changes.keys.len() >= PUSHES_MAX || self.bytes > PUSHES_BYTES_MAX {
+        if PUSHES_MAX.is_reached(self.changes.keys.len()) || PUSHES_BYTES_MAX.is_exceeded(self.bytes) {
             return self.note_all();
         }
         let key = tracked.unwrap_or_else(|| Bytes::copy_from_slice(key));
@@ -102,7 +102,7 @@ impl Tracked {
     pub fn keys(&mut self, id: TrackerId, keys: &[Bytes]) {
         let tracker = self.trackers.entry(id).or_default();
         tracker.keys.extend(keys.iter().cloned());
-        if tracker.keys.len() > TRACKED_KEYS_MAX {
+        if TRACKED_KEYS_MAX.is_exceeded(tracker.keys.len()) {
             tracker.note_all();
         }
     }
@@ -218,14 +218,16 @@ mod tests {
     fn too_many_changes_are_reported_as_all() {
         let mut tracked = Tracked::default();
         tracked.prefixes(1, vec![Bytes::new()]);
-        for n in 0..=PUSHES_MAX {
+        for n in 0..=PUSHES_MAX.get() {
             tracked.note(n.to_string().as_bytes());
         }
         let all = tracked.take(1);
         assert!(all.all && all.keys.is_empty());
         tracked.note(b"later");
         assert_eq!(tracked.take(1).keys.len(), 1);
-        let many: Vec<Bytes> = (0..=TRACKED_KEYS_MAX).map(|n| key(&n.to_string())).collect();
+        let many: Vec<Bytes> = (0..=TRACKED_KEYS_MAX.get())
+            .map(|n| key(&n.to_string()))
+            .collect();
         tracked.keys(2, &many);
         assert!(tracked.take(2).all && !tracked.is_wanted_by(2));
     }

@@ -23,9 +23,9 @@ use crate::overlay::Overlay;
 use crate::request::{Body, Condition};
 use crate::{Arrangement, Writes};
 use crate::{Command, Failed, Scope};
+use quorate_base::bounds::EXPIRE_KEYS_MAX;
 use quorate_base::database::split;
 use quorate_base::events::Events;
-use quorate_base::limits::EXPIRE_KEYS_MAX;
 use quorate_base::{Millis, Reply};
 
 impl Shard {
@@ -160,9 +160,10 @@ impl Shard {
         let expired = self.keyspace.expiring(self.head.time).map(|(_, key)| key);
         let keys: Vec<Bytes> = expired
             .filter(|key| self.is_free(key))
-            .take(EXPIRE_KEYS_MAX)
+            .take(EXPIRE_KEYS_MAX.get())
             .collect();
         let expired = keys.len();
+        EXPIRE_KEYS_MAX.note_if(expired == EXPIRE_KEYS_MAX.get());
         self.keyspace.tally.expired.add(expired as u64);
         self.notice(Events::EXPIRED, "expired", &keys);
         let writes = Writes {
@@ -175,7 +176,7 @@ impl Shard {
         self.write(writes, version);
         self.keyspace.interest.absent = absent;
         self.note_sweep(last_change);
-        self.sweep_fields(EXPIRE_KEYS_MAX - expired, version);
+        self.sweep_fields(EXPIRE_KEYS_MAX.get() - expired, version);
     }
 
     /// Sweeps if a transaction is about to lock an expired key. While transactions follow each other without a pause, no other sweep finds

@@ -9,7 +9,7 @@ use super::{Applying, Intent, Shard};
 use crate::overlay::Overlay;
 use crate::request::{Body, Condition, No, Prepare, Request, Response, Ticket, Vote};
 use crate::unrecorded;
-use quorate_base::limits::{PARKED_MAX, PREPARED_MAX};
+use quorate_base::bounds::{PARKED_MAX, PREPARED_MAX};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 
 impl Shard {
@@ -34,7 +34,7 @@ impl Shard {
             return Some(Response::Vote(Vote::No(No::Late)));
         }
         let prepared = self.head.prepared.len() + self.head.kept.len();
-        let full = prepared >= PREPARED_MAX || self.head.parked.len() >= PARKED_MAX;
+        let full = PREPARED_MAX.is_reached(prepared) || PARKED_MAX.is_reached(self.head.parked.len());
         if full {
             return Some(self.refuse(prepare, No::Full));
         }

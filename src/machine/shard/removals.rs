@@ -6,10 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::{Rules, Writes};
+use quorate_base::bounds::REMOVAL_BUCKETS;
 use quorate_base::slot::slot_of;
-
-/// Number of groups of keys under [`Rules::REMOVALS_BY_HASH`].
-const BUCKETS: u64 = 4096;
 
 /// The group of keys whose removals are recorded together with this one's. Under older rules it is the slot, so that all keys with the
 /// same hash tag are in one.
@@ -18,7 +16,7 @@ pub(crate) fn bucket_of(key: &[u8], rules: Rules) -> u16 {
     if rules < Rules::REMOVALS_BY_HASH {
         return slot_of(key);
     }
-    (xxhash_rust::xxh3::xxh3_64(key) % BUCKETS) as u16
+    (xxhash_rust::xxh3::xxh3_64(key) % REMOVAL_BUCKETS.get_u64()) as u16
 }
 
 /// The version of the last removal in each [bucket](bucket_of). Not kept by key, so that it has a bounded size.
@@ -45,6 +43,7 @@ impl Removals {
         }
         self.buckets
             .extend(buckets.into_iter().map(|bucket| (bucket, version)));
+        REMOVAL_BUCKETS.note_if(self.buckets.len() >= REMOVAL_BUCKETS.get());
     }
 
     /// Records that any key of these slots may have been removed.

@@ -12,11 +12,10 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 
 use crate::{TypeConfig, Vote};
+use quorate_base::bounds::RECEIVED_ENTRIES_MAX;
 use quorate_base::codec;
 use quorate_machine::{Batch, Footprint};
 
-/// With more entries, the oldest ones only count as existing.
-const ENTRIES_MAX: usize = 32;
 /// A larger entry counts as changing all keys, since a read would spend too long on decoding it.
 const DECODED_BYTES_MAX: usize = 256 << 10;
 
@@ -97,7 +96,7 @@ impl Received {
             self.last = index;
         }
         while let Some(oldest) = self.entries.front()
-            && (oldest.index <= applied || self.entries.len() > ENTRIES_MAX)
+            && (oldest.index <= applied || RECEIVED_ENTRIES_MAX.is_exceeded(self.entries.len()))
         {
             self.floor = self.floor.max(oldest.index);
             self.entries.pop_front();
@@ -157,7 +156,7 @@ mod tests {
         received.take(&append(1, 15, 100), 14);
         assert_eq!(
             [67, 68].map(|at| unapplied(&received, 1, at)),
-            [None, Some(ENTRIES_MAX)]
+            [None, Some(RECEIVED_ENTRIES_MAX.get())]
         );
     }
 

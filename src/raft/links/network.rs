@@ -25,6 +25,7 @@ use crate::state::pace::Copying;
 use crate::state::shared::Shared;
 use crate::state::snapshot::SnapshotHandle;
 use crate::{TypeConfig, Vote};
+use quorate_base::bounds::APPENDS_IN_FLIGHT_MAX;
 use quorate_base::limits::{LARGE_BYTES, SNAPSHOT_FRAME_BYTES};
 use quorate_base::{GroupId, NodeId};
 use quorate_host::{blocking, elsewhere, random_u64};
@@ -35,8 +36,6 @@ type BoxStream<'s, T> = std::pin::Pin<Box<dyn Stream<Item = T> + Send + 's>>;
 
 /// How long an append may take, in addition to the time for its bytes. After that, openraft starts a new stream.
 const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Appends to one follower that may be unanswered.
-const APPENDS_IN_FLIGHT_MAX: usize = 8;
 /// What an append or an entry has besides payloads.
 const HEADER_BYTES_MAX: u64 = 128;
 /// How long a peer may take to install a snapshot that it has received.
@@ -187,7 +186,8 @@ impl Network {
         let fragment_bytes = self.links.inner.options.network.fragment_bytes() as u64;
         Box::pin(futures::stream::poll_fn(move |context| {
             // The next append would overtake one that is sent in pieces.
-            while in_flight.len() < if is_long { 1 } else { APPENDS_IN_FLIGHT_MAX }
+            while (!is_long || in_flight.is_empty())
+                && !APPENDS_IN_FLIGHT_MAX.is_reached(in_flight.len())
                 && let Poll::Ready(Some(mut request)) = input.poll_next_unpin(context)
             {
                 commits.pace(&mut request, || self.shared.leases.holders.has_lease(self.target));

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::greeting;
 use super::link::Links;
 use super::wire::Hello;
+use quorate_base::bounds::REFILLS_KEPT;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_host::Stream;
 
@@ -20,8 +21,6 @@ use quorate_host::Stream;
 pub(super) const SINCE: u32 = 19;
 /// The id of a directory that was never refilled.
 const ORIGINAL: u64 = 0;
-/// How many refills of a peer are remembered.
-const REMEMBERED: usize = 16;
 
 /// The refills that a node knows of. It has to keep them across restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,7 +46,9 @@ impl Refills {
         }
         let known = self.peers.entry(peer).or_default();
         known.push(id);
-        known.drain(..known.len().saturating_sub(REMEMBERED));
+        if REFILLS_KEPT.is_exceeded(known.len()) {
+            known.remove(0);
+        }
         true
     }
 }
@@ -113,5 +114,18 @@ mod tests {
             [true, true, false, false]
         );
         assert!(!is_outdated(ORIGINAL, &[]));
+    }
+
+    #[test]
+    fn the_oldest_refills_are_forgotten_but_not_that_there_were_some() {
+        let (mut refills, last) = (Refills::default(), REFILLS_KEPT.get_u64() + 1);
+        assert!((1..=last).all(|id| refills.note(2, id)));
+        REFILLS_KEPT.assert_reached();
+        let known = &refills.peers[&2];
+        assert_eq!(*known, (2..=last).collect::<Vec<_>>());
+        assert_eq!(
+            [ORIGINAL, 2, last].map(|id| is_outdated(id, known)),
+            [true, true, false]
+        );
     }
 }

@@ -25,7 +25,7 @@ use crate::state::outbox::Pending;
 use crate::used::{Share, Used};
 use crate::waiter::Waiter;
 use crate::{LogId, StoredMembership};
-use quorate_base::limits::DIGESTS_KEPT;
+use quorate_base::bounds::{DIGESTS_KEPT, PARKED_WAITERS_KEPT};
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_host::elsewhere;
 use quorate_machine::{Batch, Digest, Machine, Response, Ticket, WriteWatch};
@@ -152,7 +152,7 @@ impl State {
                 self.parked.insert(Ticket { index, at }, parked);
             }
         }
-        if self.parked.len() > 1024 {
+        if PARKED_WAITERS_KEPT.is_exceeded(self.parked.len()) {
             self.parked.retain(|_, (waiter, _)| !waiter.is_closed());
         }
         answers
@@ -208,7 +208,7 @@ impl Digests {
     fn note(&mut self, index: u64, digest: Digest) {
         self.changed = false;
         self.noted.push_back((index, digest));
-        if self.noted.len() > DIGESTS_KEPT {
+        if DIGESTS_KEPT.is_exceeded(self.noted.len()) {
             self.noted.pop_front();
         }
     }

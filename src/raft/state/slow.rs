@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::syncs::Syncs;
-use quorate_base::limits::SLOW_STEPS_MAX;
+use quorate_base::bounds::SLOW_STEPS_MAX;
 use quorate_base::spent::micros;
 use quorate_base::{GroupId, Spent, TxnId};
 use quorate_machine::Response;
@@ -153,7 +153,7 @@ impl SlowSteps {
             ago_ms: 0,
         };
         let mut steps = self.steps.lock();
-        if steps.len() == SLOW_STEPS_MAX {
+        if SLOW_STEPS_MAX.is_reached(steps.len()) {
             steps.pop_front();
         }
         steps.push_back((Instant::now(), step));
@@ -231,7 +231,7 @@ mod tests {
         let ids: Vec<_> = found.iter().map(|step| (step.txn, step.ago_ms)).collect();
         assert_eq!(ids, [(Some(txn(2)), 3), (None, 3)]);
         assert_eq!(slow.find(&all, &groups, ms(2)).len(), 1, "the read was earlier");
-        for _ in 0..SLOW_STEPS_MAX {
+        for _ in 0..SLOW_STEPS_MAX.get() {
             slow.note(None, GROUP, "read", spent(5));
         }
         assert_eq!(slow.find(&all, &BTreeSet::new(), ms(9)), []);

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
-/// Appends to a log whose end is remembered. Few entries are under way at a time.
-const SYNCS_KEPT: usize = 16;
+use quorate_base::bounds::SYNCS_KEPT;
+
 /// The longest wait for a sync. A slower one leaves enough time to apply entries meanwhile.
 const WAIT_MAX: Duration = Duration::from_millis(2);
 
@@ -39,7 +39,7 @@ impl Syncs {
     /// Records that the disk has the log up to this index now.
     pub(crate) fn note(&self, index: u64) {
         let mut state = self.state.lock();
-        if state.ended.len() == SYNCS_KEPT {
+        if SYNCS_KEPT.is_reached(state.ended.len()) {
             state.ended.pop_front();
         }
         state.ended.push_back((index, Instant::now()));

@@ -26,12 +26,10 @@ use parking_lot::Mutex;
 pub use files::{ArchiveFiles, ArchivedEntries, ArchivedEntry, LogEnds, LogFile, StateFile, files_in};
 
 use self::writer::{Item, Writer};
+use quorate_base::bounds::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_QUEUE_MAX};
 use quorate_base::measures::Count;
 use quorate_base::{Millis, NodeId};
 
-/// Entries that wait for the writer, and their bytes. One larger entry is taken if no other waits.
-const QUEUE_MAX: usize = 16_384;
-const QUEUE_BYTES_MAX: usize = 64 << 20;
 const DAY_MS: Millis = 86_400_000;
 /// Pause between two attempts to close a gap by a state.
 const AGAIN_MS: Millis = 60_000;
@@ -150,7 +148,7 @@ impl Archive {
         let folders = [dir, cluster, own];
         let known: Arc<Known> = Arc::default();
         known.synced.store(now(), Ordering::Relaxed);
-        let (queue, entries) = sync_channel(QUEUE_MAX);
+        let (queue, entries) = sync_channel(ARCHIVE_QUEUE_MAX.get());
         let writer = Writer {
             folders: folders.clone(),
             days: days.into(),
@@ -195,8 +193,8 @@ impl Archive {
             index,
             payload,
         };
-        let is_too_much = before > 0 && before + bytes > QUEUE_BYTES_MAX;
-        if is_too_much || self.queue.try_send(Item::Entry(entry)).is_err() {
+        let is_too_much = before > 0 && ARCHIVE_QUEUE_BYTES_MAX.is_exceeded(before + bytes);
+        if is_too_much || ARCHIVE_QUEUE_MAX.note_if(self.queue.try_send(Item::Entry(entry)).is_err()) {
             self.known.waiting.fetch_sub(bytes, Ordering::Relaxed);
             self.known.lose(group, index);
             let slow = io::Error::new(io::ErrorKind::TimedOut, "the archive can't keep up with writes");

@@ -274,3 +274,22 @@ fn files_that_a_mount_hides_leave_a_gap() {
     archive.note_ends(LogEnds::default());
     wait_until("the gap is noticed", || archive.figures().gaps == 1);
 }
+
+#[test]
+fn entries_that_do_not_fit_into_the_queue_leave_a_gap() {
+    let large = Bytes::from(vec![0; ARCHIVE_QUEUE_BYTES_MAX.get() / 2]);
+    for (payload, fitting) in [(Bytes::new(), ARCHIVE_QUEUE_MAX.get_u64()), (large, 2)] {
+        let place = Fixture::new();
+        // A queue that no writer reads.
+        let (queue, waiting) = sync_channel(ARCHIVE_QUEUE_MAX.get());
+        let archive = Archive {
+            queue,
+            ..place.start("archive")
+        };
+        (0..=fitting).for_each(|index| archive.note(GROUP, index, payload.clone()));
+        assert_eq!(waiting.try_iter().count() as u64, fitting);
+        assert_eq!(archive.known.groups.lock()[&GROUP].gap, Some(fitting));
+    }
+    ARCHIVE_QUEUE_MAX.assert_reached();
+    ARCHIVE_QUEUE_BYTES_MAX.assert_reached();
+}

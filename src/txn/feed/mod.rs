@@ -20,16 +20,14 @@ use std::sync::Arc;
 
 use self::entries::{Entries, encode};
 use self::messages::{CommitId, Messages};
-use quorate_base::limits::{BATCH_BYTES_MAX, CAPTURED_BYTES_MAX, FEED_PAGE_BYTES};
+use quorate_base::bounds::{CAPTURED_BYTES_MAX, CUTS_KEPT};
+use quorate_base::limits::{BATCH_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 use quorate_machine::Rank;
 use quorate_machine::commands::Append;
 use quorate_machine::feed::{Change, Description, Format, Page, Progress, Record, What};
 use quorate_machine::values::Packed;
 use quorate_machine::values::stream::Id;
-
-/// So many cuts are remembered for the backups that have made them.
-const CUTS_KEPT: usize = 8;
 
 /// What has records on several shards.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -191,7 +189,7 @@ impl Merger {
             let why = format!("shard {shard} has lost changes, as after `quorate recover`");
             self.progress.ended = Some(why);
         } else if page.oldest > merged.below {
-            let most = CAPTURED_BYTES_MAX >> 20;
+            let most = CAPTURED_BYTES_MAX.get() >> 20;
             let why = format!("more than {most} MiB of changes were waiting in shard {shard}");
             self.progress.ended = Some(why);
         }
@@ -369,7 +367,9 @@ impl Merger {
                 entries.add_mark(time);
                 let cuts = &mut self.progress.cuts;
                 cuts.push((id, entries.last));
-                cuts.drain(..cuts.len().saturating_sub(CUTS_KEPT));
+                if CUTS_KEPT.is_exceeded(cuts.len()) {
+                    cuts.remove(0);
+                }
                 self.progress.is_marked = true;
             }
             _ if self.progress.cuts.is_empty() => {}

@@ -9,13 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::{Lane, Needs, Shards};
 use crate::{Execution, Optimistic, Outcome, Plan, Ran, Route, Situation, classify, with_locks};
-use quorate_base::limits::OPTIMISTIC_TRIES_MAX;
+use quorate_base::bounds::{OPTIMISTIC_TRIES_MAX, SHARED_TRIES_MAX};
 use quorate_base::{Error, GroupId, Mutant, RequestId, Result, mutant};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Condition, Rules, unrecorded};
 
-/// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.
-const SHARED_TRIES_MAX: u32 = 12;
 /// A job with a plan leaves the batches after so many have failed because of strict jobs. Each failure removes only one of those.
 const SKIPS_MAX: u32 = 3;
 
@@ -329,7 +327,7 @@ impl Job {
             // If a strict job has failed, its conditions were only checked, and nothing is logged under its number yet.
             return self.ended(Err(Error::Aborted("its keys changed while it ran".into())));
         }
-        if self.is_alone && (is_overdue || self.conflicts >= OPTIMISTIC_TRIES_MAX) {
+        if self.is_alone && (is_overdue || OPTIMISTIC_TRIES_MAX.is_reached(self.conflicts as usize)) {
             return self.give_up();
         }
         self.count_conflict(is_overdue);
@@ -341,7 +339,7 @@ impl Job {
 
     fn count_conflict(&mut self, is_overdue: bool) {
         self.conflicts += 1;
-        self.is_alone |= is_overdue || self.conflicts >= SHARED_TRIES_MAX;
+        self.is_alone |= is_overdue || SHARED_TRIES_MAX.is_reached(self.conflicts as usize);
     }
 
     fn give_up(&self) -> Next {

@@ -46,15 +46,14 @@ mod lingering;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate_base::bounds::BATCH_JOBS_MAX;
 use quorate_base::{Backoff, GroupId, Mutant, mutant};
 use quorate_machine::key_table::{self, KeyTable};
 
 pub use self::commit::{Commit, Protocol};
 pub use self::job::{Forwarded, Job, Next, Number, Tried};
 
-/// Most jobs in one batch.
-const JOBS_MAX: usize = 256;
-/// The same for reads of all keys, each of which may take long at its shards.
+/// Most reads of all keys in one batch, each of which may take long at its shards.
 const READS_OF_ALL_MAX: usize = 32;
 /// After a watched key has changed, so many jobs with conditions have to succeed before such jobs share commits again.
 const WATCHES_TO_TRUST: u32 = 64;
@@ -137,9 +136,9 @@ struct Forming<T> {
 impl<T> Forming<T> {
     fn admits(&self, needs: &Needs) -> bool {
         let coordinators = self.coordinator.zip(needs.lane.coordinator);
-        let most = match needs.lane.shards {
-            Shards::All => READS_OF_ALL_MAX,
-            _ => JOBS_MAX,
+        let is_full = || match needs.lane.shards {
+            Shards::All => self.jobs.len() >= READS_OF_ALL_MAX,
+            _ => BATCH_JOBS_MAX.is_reached(self.jobs.len()),
         };
         !needs.is_alone
             && self
@@ -147,7 +146,7 @@ impl<T> Forming<T> {
                 .lane
                 .as_ref()
                 .is_some_and(|lane| lane.is_like(&needs.lane))
-            && self.jobs.len() < most
+            && !is_full()
             && (coordinators.is_none_or(|(ours, its)| ours == its) || mutant::is(Mutant::CoordinatorsMixed))
     }
 }

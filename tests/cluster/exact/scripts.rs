@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use quorate::base::limits::SCRIPTS_RUNNING_MAX;
-
 use super::{assert_error, pipe, say};
+use quorate::base::bounds::SCRIPTS_RUNNING_MAX;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode, words};
@@ -234,7 +233,7 @@ fn a_ttl_does_not_count_the_wait_for_a_thread() {
     // After its first run it is known to use only its own keys, so that copies on other keys run at the same time.
     let endless = "while KEYS[1] do end";
     eval(&mut client, endless);
-    let _busy: [_; SCRIPTS_RUNNING_MAX] = std::array::from_fn(|n| {
+    let _busy: [_; SCRIPTS_RUNNING_MAX.normal()] = std::array::from_fn(|n| {
         let mut busy = nodes.client(1);
         busy.send(&encode(&["EVAL", endless, "1", &n.to_string()]))
             .expect("it is sent");

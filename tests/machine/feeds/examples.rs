@@ -2,8 +2,9 @@
 
 use bytes::Bytes;
 use quorate_base::Reply;
+use quorate_base::bounds::CAPTURED_BYTES_MAX;
 use quorate_base::database::key_in;
-use quorate_base::limits::{CAPTURED_BYTES_MAX, CLOSED_MS_MAX, FEED_ENTRY_BYTES};
+use quorate_base::limits::{CLOSED_MS_MAX, FEED_ENTRY_BYTES};
 use quorate_machine::commands::FeedCommand;
 use quorate_machine::feed::{Feed, FeedStep, Format};
 use quorate_machine::{Body, Command, Mode, Request, Response, SlotSet, SlotStep, Vote};
@@ -246,7 +247,7 @@ fn a_feed_whose_queue_overflows_ends_without_half_a_transaction() {
     merging.survey(&mut cluster);
     cluster.at(1).ask(finish(attempt, true));
     let values = [b'a', b'b'].map(|byte| Bytes::from(vec![byte; VALUE_BYTES]));
-    for value in values.iter().cycle().take(CAPTURED_BYTES_MAX / VALUE_BYTES) {
+    for value in values.iter().cycle().take(CAPTURED_BYTES_MAX.get() / VALUE_BYTES) {
         assert_eq!(
             cluster.at(1).ask(running(vec![set("large", value.clone())])),
             ok()

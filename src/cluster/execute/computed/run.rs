@@ -21,7 +21,7 @@ use crate::jobs::Scheduled;
 use crate::profiles::{ScriptProfile, ScriptProfiles};
 use crate::rpc::sent::{self, Sent};
 use crate::scripts::{Scripts, run_within};
-use quorate_base::limits::RECENT_KEYS_MAX;
+use quorate_base::bounds::RECENT_KEYS_MAX;
 use quorate_base::{Error, Events, Millis, Result};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
@@ -245,7 +245,7 @@ impl Run {
         let (next_expiry, is_outdated) = (expiry_of_all.or(values.next_expiry()), values.is_outdated());
         let mut touched = values.into_touched();
         let mut used = Used::default();
-        if self.shared && touched.len() <= RECENT_KEYS_MAX && self.rules >= Rules::STAMPS {
+        if self.shared && !RECENT_KEYS_MAX.is_exceeded(touched.len()) && self.rules >= Rules::STAMPS {
             used = Used::new(&touched, &commands, scratch.values(), |key| ring.shard_of(key));
         }
         if !commands.is_empty() && self.rules >= Rules::SCRIPT_TIME {

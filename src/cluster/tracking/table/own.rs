@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{CLIENT_BYTES, Invalidation, Table};
+use quorate_base::bounds::TRACKED_WRITES_MAX;
 use quorate_base::database::split;
-use quorate_base::limits::TRACKED_WRITES_MAX;
 use quorate_base::{GroupId, RequestId};
 
 /// What a request may have written in one shard.
@@ -113,7 +113,7 @@ impl Table {
         if self.writes.insert(write.clone(), (id, self.moment)).is_none() {
             self.writes_in_order.push_back(write);
         }
-        if self.writes_in_order.len() > TRACKED_WRITES_MAX
+        if TRACKED_WRITES_MAX.is_exceeded(self.writes_in_order.len())
             && let Some(oldest) = self.writes_in_order.pop_front()
         {
             self.writes.remove(&oldest);

@@ -6,20 +6,19 @@ use std::sync::Arc;
 use tokio::sync::mpsc;
 
 use quorate_base::SessionId;
+use quorate_base::bounds::MOVED_ITEMS_MAX;
 use quorate_host::{Urgency, background, is_simulated};
 use quorate_machine::{Arrival, Forgotten, SessionRow, SlotsCopy};
 
-/// Limits of one log entry: so much is applied in a millisecond or two.
-const ITEMS_MAX: usize = 1000;
 const BYTES_MAX: usize = 1 << 20;
 
-/// Puts items together, up to [`ITEMS_MAX`] or little more than [`BYTES_MAX`]. A large value comes in several items.
+/// Puts items together, up to [`MOVED_ITEMS_MAX`] or little more than [`BYTES_MAX`]. A large value comes in several items.
 pub(crate) fn chunks(items: impl Iterator<Item = Arrival>) -> impl Iterator<Item = Vec<Arrival>> {
     let mut items = items.peekable();
     std::iter::from_fn(move || {
         items.peek()?;
         let (mut chunk, mut bytes) = (Vec::new(), 0);
-        while chunk.len() < ITEMS_MAX
+        while !MOVED_ITEMS_MAX.is_reached(chunk.len())
             && bytes < BYTES_MAX
             && let Some(item) = items.next()
         {

@@ -16,9 +16,8 @@ use super::{monitors, slowlog};
 use crate::access::accounts::{Account, Login};
 use crate::catalogue::table;
 use quorate_base::Reply;
+use quorate_base::bounds::AUDITED_REFUSALS_MAX;
 
-/// Refusals that are logged in one [`WINDOW`].
-const REFUSALS_MAX: u32 = 20;
 const WINDOW: Duration = Duration::from_secs(60);
 /// Longest user name and outcome.
 const CHARS_MAX: usize = 256;
@@ -27,7 +26,7 @@ const CHARS_MAX: usize = 256;
 #[derive(Debug, Default)]
 struct Allowance {
     begun: Option<Instant>,
-    logged: u32,
+    logged: usize,
     omitted: u64,
 }
 
@@ -37,7 +36,7 @@ impl Allowance {
         if self.begun.is_none_or(|begun| begun.elapsed() >= WINDOW) {
             (self.begun, self.logged) = (Some(Instant::now()), 0);
         }
-        if self.logged == REFUSALS_MAX {
+        if AUDITED_REFUSALS_MAX.is_reached(self.logged) {
             self.omitted += 1;
             return None;
         }

@@ -90,4 +90,5 @@ async fn omitted_refusals_are_counted_in_the_next_line() {
     assert_eq!((0..100).filter_map(|_| allowance.take()).count(), 20);
     tokio::time::advance(WINDOW).await;
     assert_eq!([allowance.take(), allowance.take()], [Some(80), Some(0)]);
+    AUDITED_REFUSALS_MAX.assert_reached();
 }

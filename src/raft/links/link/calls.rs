@@ -8,6 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Links;
 use super::connection::Pending;
 use crate::links::wire::{Call, Frame, LinkError, Return};
+use quorate_base::bounds::LINK_QUEUE_MAX;
 use quorate_base::limits::FRAME_BYTES_MAX;
 use quorate_base::{GroupId, NodeId, codec};
 
@@ -63,7 +64,10 @@ impl Links {
         if let Err(e) = conn.queue.try_send(bytes.into()) {
             conn.pending.lock().remove(&id);
             return Err(match e {
-                mpsc::error::TrySendError::Full(_) => LinkError::Full(peer),
+                mpsc::error::TrySendError::Full(_) => {
+                    LINK_QUEUE_MAX.note_reached();
+                    LinkError::Full(peer)
+                }
                 mpsc::error::TrySendError::Closed(_) => LinkError::NotConnected(peer),
             });
         }

@@ -25,7 +25,8 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use super::Links;
 use crate::links::framing::{self, Incoming, Outgoing};
 use crate::links::wire::{Call, Frame, Return};
-use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX, LINK_QUEUE_MAX};
+use quorate_base::bounds::LINK_QUEUE_MAX;
+use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX};
 use quorate_base::{NodeId, codec};
 use quorate_host::{ReadHalf, Stream, WriteHalf, elsewhere};
 
@@ -86,7 +87,7 @@ impl Responder {
 
 impl Links {
     pub(super) fn new_connection(&self) -> (Conn, Served) {
-        let (queue, frames) = mpsc::channel(LINK_QUEUE_MAX);
+        let (queue, frames) = mpsc::channel(LINK_QUEUE_MAX.get());
         let served = Served {
             frames,
             answers: queue.downgrade(),
