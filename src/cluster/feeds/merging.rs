@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::context::MergeContext;
 use super::described;
-use quorate_base::bounds::{FEEDS_MAX, MERGER_WAITING_MAX};
+use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::shown;
 use quorate_base::{Error, GroupId, Result};
 use quorate_host::{blocking, spawn};
@@ -172,7 +172,7 @@ impl Merging {
 
     /// Asks the shards that aren't asked yet.
     fn await_records(&mut self) {
-        if MERGER_WAITING_MAX.is_reached(self.merger.waiting()) {
+        if !self.merger.wants_records() {
             return;
         }
         for shard in self.shards().filter(|shard| self.asked.insert(*shard)) {

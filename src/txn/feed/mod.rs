@@ -20,7 +20,7 @@ use std::sync::Arc;
 
 use self::entries::{Entries, encode};
 use self::messages::{CommitId, Messages};
-use quorate_base::bounds::{CAPTURED_BYTES_MAX, CUTS_KEPT};
+use quorate_base::bounds::{CAPTURED_BYTES_MAX, CUTS_KEPT, MERGER_WAITING_MAX};
 use quorate_base::limits::{BATCH_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 use quorate_machine::Rank;
@@ -167,6 +167,13 @@ impl Merger {
     #[must_use]
     pub fn waiting(&self) -> usize {
         self.sources.values().map(|source| source.records.len()).sum()
+    }
+
+    /// Whether shards should be asked for further records. After its end a merger takes none, so a shard would answer with the same page
+    /// at once, again and again until the end is stored.
+    #[must_use]
+    pub fn wants_records(&self) -> bool {
+        !self.has_ended() && !MERGER_WAITING_MAX.is_reached(self.waiting())
     }
 
     /// Whether so much waits that [`Merger::append`] may take long.

@@ -256,7 +256,12 @@ fn a_feed_whose_queue_overflows_ends_without_half_a_transaction() {
     // Only the pieces after the overflow are left.
     let backlog = cluster.at(1).state().keyspace().queues.backlog(ID);
     assert!(backlog.is_none_or(|(_, bytes)| bytes < VALUE_BYTES));
+    assert!(merging.merger().wants_records());
     merging.survey(&mut cluster);
+    assert!(
+        !merging.merger().wants_records(),
+        "it would be sent the same page again and again until its end is stored"
+    );
     assert!(merging.append(&mut cluster));
     let entries = cluster.entries();
     let changes: Vec<_> = entries.iter().map(|it| &it.fields["changes"]).collect();
