@@ -58,6 +58,8 @@ bounds! {
     PREPARED_MAX = 64 << 10, tiny 3..=12, by Swarm;
     /// Transactions that one coordinator leader runs or queues.
     TXNS_ACTIVE_MAX = 64 << 10, tiny 2..=4, by Swarm;
+    /// Attempts of a coordinator's leader before their numbers wrap around. With a smaller value, the numbers begin nearer to their end.
+    ATTEMPTS_BEFORE_WRAP = u32::MAX as usize, tiny 1..=24, by Swarm;
     /// Jobs in one batch of the scheduler.
     BATCH_JOBS_MAX = 256, tiny 2..=3, by Swarm;
     /// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.

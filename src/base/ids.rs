@@ -110,6 +110,15 @@ pub struct AttemptId {
     pub number: u32,
 }
 
+impl AttemptId {
+    /// Whether the attempt with the number `one` began before that with `other`, in the same term. A leader can outlast 2^32 attempts, so
+    /// the numbers wrap around, and are compared like TCP's sequence numbers. Those of one transaction are never 2^31 apart.
+    #[must_use]
+    pub fn precedes(one: u32, other: u32) -> bool {
+        one.wrapping_sub(other).cast_signed() < 0
+    }
+}
+
 impl fmt::Display for AttemptId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}.{}", self.txn, self.term, self.number)

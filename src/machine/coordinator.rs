@@ -250,7 +250,7 @@ impl Coordinator {
             return Response::Refused(Refusal::Claimed);
         }
         match self.staged.get(&txn) {
-            Some(before) if !covers(refused, before) => return Response::Staged(before.clone()),
+            Some(before) if !covers(refused, before, self.rules) => return Response::Staged(before.clone()),
             _ => self.unstage(txn, &Decision::Abort),
         }
         match self.outcomes.look_up(txn, below, self.time, self.rules) {
@@ -327,7 +327,7 @@ impl Coordinator {
         let known = self.outcomes.look_up(txn, below, self.time, self.rules);
         if let Some(staged) = staged_attempt(&self.staged, txn) {
             let commits = matches!(&decision, Decision::Commit { attempt, .. } if *attempt == staged.attempt);
-            if !commits && !covers(refused, staged) {
+            if !commits && !covers(refused, staged, self.rules) {
                 return Response::Staged(staged.clone());
             }
             let finished = matches!(known, Known::Finished);
@@ -462,10 +462,16 @@ fn unrecorded(known: &Known<'_, Decision>, decision: &Decision, acknowledged: bo
 
 /// Whether a participant's refusal of `refused` proves that `staged` can't commit. A refusal covers all earlier attempts of the same
 /// term, because a leader begins an attempt only after the one before has failed.
-fn covers(refused: Option<AttemptId>, staged: &Staged) -> bool {
+fn covers(refused: Option<AttemptId>, staged: &Staged, rules: Rules) -> bool {
     if mutant::is(Mutant::StagedAbortedUnasked) {
         return true;
     }
     let attempt = staged.attempt;
-    refused.is_some_and(|r| r.txn == attempt.txn && r.term == attempt.term && r.number >= attempt.number)
+    let is_earlier = |number| {
+        if rules < Rules::WRAPPING_ATTEMPTS {
+            return number < attempt.number;
+        }
+        AttemptId::precedes(number, attempt.number)
+    };
+    refused.is_some_and(|r| r.txn == attempt.txn && r.term == attempt.term && !is_earlier(r.number))
 }

@@ -139,6 +139,8 @@ impl Rules {
     pub(crate) const LIST_ENDS_COMPARED: Rules = Rules::RELEASE_0_4;
     /// The feed of Redis replicas gets the messages of [`Command::Publish`]. Of the same release as [`Rules::RELEASE_0_4`].
     pub const REPLICATED_MESSAGES: Rules = Rules::RELEASE_0_4;
+    /// A coordinator's attempt numbers may wrap around within a term. Of the same release as [`Rules::RELEASE_0_4`].
+    pub(crate) const WRAPPING_ATTEMPTS: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -11,6 +11,7 @@ use super::committing::{Committing, first_answer, remembered, stored_votes, too_
 use super::moved::Moved;
 use super::now::Now;
 use super::resolving::Resolving;
+use quorate_base::bounds::ATTEMPTS_BEFORE_WRAP;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
 use quorate_machine::{
     Command, Condition, Decide, Failed, Finish, Member, No, Prepare, Scope, Stage, Staged, Vote, are_long,
@@ -167,7 +168,7 @@ pub struct Coordinator {
     pub(super) moved: BTreeMap<TxnId, Moved>,
     /// Steady time of the next batch of commit records.
     pub(super) recording: Millis,
-    /// Number of attempts in this term. Counted for all transactions together: if an aborted transaction is
+    /// Number of the last attempt in this term. Counted for all transactions together: if an aborted transaction is
     /// submitted again, its new attempt must not reuse a number whose abort is still in transit.
     pub(super) attempts: u32,
 }
@@ -185,7 +186,7 @@ impl Coordinator {
             committing: BTreeMap::new(),
             moved: BTreeMap::new(),
             recording: 0,
-            attempts: 0,
+            attempts: u32::MAX - ATTEMPTS_BEFORE_WRAP.get() as u32,
         }
     }
 
@@ -366,12 +367,14 @@ impl Coordinator {
             // An attempt of another leader, or from before the last `begin`: its commit may be in the log or
             // on its way there, so only the log can rule it out.
             Some(active)
-                if attempt.term != self.term || attempt.number < active.first || active.first == 0 =>
+                if attempt.term != self.term
+                    || AttemptId::precedes(attempt.number, active.first)
+                    || active.first == 0 =>
             {
                 Query::Unknown
             }
             // This leader has aborted it since `begin`.
-            Some(active) if attempt.number < active.number => Query::Abort,
+            Some(active) if AttemptId::precedes(attempt.number, active.number) => Query::Abort,
             // Queued: it was begun again after its keys had moved.
             Some(active) if matches!(active.phase, Phase::Waiting { .. } | Phase::Queued) => Query::Abort,
             Some(_) => Query::Pending,

@@ -30,7 +30,9 @@ pub(super) struct Moved {
 impl Moved {
     /// Whether this attempt is known to be aborted.
     pub(crate) fn includes(&self, attempt: AttemptId) -> bool {
-        attempt.term == self.attempt.term && (self.first..=self.attempt.number).contains(&attempt.number)
+        attempt.term == self.attempt.term
+            && !AttemptId::precedes(attempt.number, self.first)
+            && !AttemptId::precedes(self.attempt.number, attempt.number)
     }
 }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::admission::Lane;
 use super::coordinator::{Active, Coordinator, Effect, Part, Phase, Txn};
 use super::now::Now;
+use quorate_base::bounds::ATTEMPTS_BEFORE_WRAP;
 use quorate_base::{AttemptId, GroupId, Mutant, TxnId, mutant};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Age, Prepare, Scope, Stage};
@@ -58,7 +59,9 @@ impl Coordinator {
         if active.is_late(now) {
             return self.give_up(id, "the deadline passed before the transaction could start", now);
         }
-        self.attempts += 1;
+        ATTEMPTS_BEFORE_WRAP.note_if(self.attempts == u32::MAX);
+        // 0 stands for no attempt.
+        self.attempts = self.attempts.checked_add(1).unwrap_or(1);
         active.begin_attempt(self.attempts);
         let attempt = AttemptId {
             txn: id,

@@ -2,7 +2,7 @@
 
 use quorate_base::bounds::SESSION_IDLE_MS;
 use quorate_machine::users::{UserRules, UsersChange};
-use quorate_machine::{Body, Decision, Read, ReadOutcome, Request, Response, Seen};
+use quorate_machine::{Body, Decision, Read, ReadOutcome, Request, Response, Rules, Seen, Stage, Staged};
 
 use crate::machine::snapshot::{bytes_of, thaw};
 use test_support::talk::*;
@@ -176,4 +176,25 @@ fn users_are_changed_once_and_kept_in_snapshots() {
     let restored = thaw(&bytes_of(&talk.machine.freeze()));
     let restored = restored.as_coordinator().expect("a coordinator");
     assert_eq!(restored.users(), &users);
+}
+
+/// The bug: after 2^32 attempts in one term, the refusal of an attempt also counted for the next one, which may have been committed.
+#[test]
+fn a_refusal_does_not_cover_a_later_attempt_whose_number_has_wrapped() {
+    let stage = |number, refused: Option<u32>| {
+        let staged = Staged {
+            attempt: attempt(1, number),
+            participants: vec![SHARD],
+            deadline: FAR,
+        };
+        let refused = refused.map(|number| attempt(1, number));
+        Request::anonymous(Body::Stage(Box::new(Stage { staged, refused })))
+    };
+    for (rules, staying) in [(Rules::RELEASE_0_4, 1), (Rules::RELEASE_0_3, u32::MAX)] {
+        let mut talk = Talk::under(COORDINATOR, rules);
+        talk.ask(stage(1, Some(u32::MAX)));
+        // The attempt before it is staged late.
+        talk.ask(stage(u32::MAX, Some(u32::MAX - 1)));
+        assert_eq!(log(&talk).staged()[&txn(1)].attempt.number, staying, "{rules:?}");
+    }
 }

@@ -331,3 +331,21 @@ fn a_gateways_number_is_aborted_when_its_keys_have_moved() {
         |effect: &Effect| matches!(effect, Effect::Decide { decide, .. } if decide.refused == Some(attempt));
     assert!(ended.iter().any(is_record), "{ended:?}");
 }
+
+/// The bug: after 2^32 attempts in one term, the next number was 0, which stands for no attempt, and counted as earlier than all others.
+#[test]
+#[cfg(any(feature = "mutants", debug_assertions))]
+fn the_attempts_of_a_transaction_keep_their_order_when_their_numbers_wrap() {
+    let tiny = vec![(&quorate_base::bounds::ATTEMPTS_BEFORE_WRAP, 1)];
+    test_support::bounds::with(&tiny, || {
+        let mut leader = leader();
+        let first = prepared(&leader.begin(txn(1), 10));
+        leader.vote(first, SHARDS[0], Vote::No(No::Locked), 20);
+        let second = prepared(&leader.tick(1000));
+        assert_eq!((first.number, second.number), (u32::MAX, 1));
+        assert_eq!(
+            (leader.query(first), leader.query(second)),
+            (Query::Abort, Query::Pending)
+        );
+    });
+}
