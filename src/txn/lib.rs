@@ -76,7 +76,7 @@ pub use execution::{Execution, Outcome, Transaction};
 pub use now::Now;
 pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};
-pub use route::{Route, Situation, can_join, classify, with_locks};
+pub use route::{Route, Situation, can_join, classify, coordinator_among, with_locks};
 pub use scheduler::{BatchId, Commit, Forwarded, Job, Needs, Next, Number, Protocol, Scheduler, Tried};
 pub use scratch::{Ran, Scratch};
 pub use stamped::{Stamped, Used};

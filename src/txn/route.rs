@@ -4,6 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Execution, Plan};
+use quorate_base::{GroupId, RequestId};
 use quorate_machine::{Command, Condition, ReplySize, Rules, Touches};
 
 /// Larger transactions are not merged with others.
@@ -138,11 +139,19 @@ pub fn can_join(command: &Command) -> bool {
         && !matches!(command, Command::Memcached(memcached) if memcached.uses_cas())
 }
 
+/// The coordinator that a client's number names, among the first `count` ones.
+#[must_use]
+pub fn coordinator_among(id: RequestId, count: u16) -> GroupId {
+    let place = (id.session ^ u128::from(id.seq)) % u128::from(count.max(1));
+    GroupId::Coordinator(u16::try_from(place).unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::Optimistic;
     use quorate_base::RequestId;
+    use quorate_base::{GroupId, RequestId};
     use quorate_machine::commands::parsed;
 
     /// A key's shard is its first digit. Shard 9 has no leader, and the key `1hot` is contended.

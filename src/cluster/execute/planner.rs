@@ -13,9 +13,9 @@ use crate::upkeep::rules::Agreed;
 use quorate_base::limits::THREADS_PER_COORDINATOR;
 use quorate_base::{GroupId, Mutant, NodeId, RequestId, mutant};
 use quorate_config::Config;
-use quorate_machine::{Command, Condition, Mode, Rules, SessionOwner, Touches, Yield};
+use quorate_machine::{Command, Condition, Mode, Rules, Touches, Yield};
 use quorate_ring::Ring;
-use quorate_txn::{Execution, Job, Optimistic, Plan, Work};
+use quorate_txn::{Execution, Job, Optimistic, Plan, Work, coordinator_among};
 
 #[derive(Clone, Copy)]
 pub(crate) struct WriteOptions {
@@ -131,14 +131,7 @@ impl Planner {
     /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.
     /// That is one of the first ones, since nodes learn of added ones at different times.
     pub(crate) fn coordinator_of(&self, id: RequestId) -> GroupId {
-        let count = u128::from(self.config.cluster.coordinators);
-        // With a sum, numbers that differ by a multiple of the count have the same coordinator, whatever the low bits of the session are.
-        let mixed = if SessionOwner::is_in(id.session) {
-            id.session % count + u128::from(id.seq)
-        } else {
-            id.session ^ u128::from(id.seq)
-        };
-        GroupId::Coordinator(u16::try_from(mixed % count).unwrap_or(0))
+        coordinator_among(id, self.config.cluster.coordinators)
     }
 
     /// Chooses the coordinator of any other transaction over `shards`. Each coordinator is one task, so a node with many threads spreads

@@ -145,7 +145,7 @@ impl NodeState {
             scripts: Scripts::default(),
             host_masters: HostMasters::default(),
             pauser: Arc::default(),
-            pubsub: PubSub::default(),
+            pubsub: PubSub::new(config.cluster.coordinators),
             sources: Sources::default(),
             tracking,
             settings,

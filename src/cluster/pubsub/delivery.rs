@@ -12,21 +12,51 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest, Source};
 use crate::rpc::router::Router;
 use quorate_base::bounds::DELIVERED_COMMITS_MAX;
-use quorate_base::{AttemptId, GroupId, NodeId};
+use quorate_base::{AttemptId, GroupId, NodeId, gateway_of};
 use quorate_machine::{ChannelMessage, Rules};
+use quorate_txn::coordinator_among;
 
 /// How long the log index of a shard's last messages counts. After that, the shard may be a new one with the same number.
 const INDEX_LASTS: Duration = Duration::from_secs(10);
+/// How long a forgotten attempt is compared with others. That is longer than any delivery, and too short for attempt numbers to wrap.
+const FORGOTTEN_LASTS: Duration = Duration::from_secs(3600);
 
 /// What this node has received lately.
 #[derive(Debug, Default)]
 pub(super) struct Received {
     indexes: BTreeMap<GroupId, (u64, Instant)>,
     commits: BTreeSet<AttemptId>,
-    commits_in_order: VecDeque<AttemptId>,
+    commits_in_order: VecDeque<(AttemptId, Instant)>,
+    /// For each coordinator, the latest attempt that was dropped from `commits`, and when it was received.
+    forgotten: BTreeMap<GroupId, (AttemptId, Instant)>,
+    /// How many coordinators the cluster was created with.
+    coordinators: u16,
 }
 
 impl Received {
+    pub(super) fn new(coordinators: u16) -> Received {
+        Received {
+            coordinators,
+            ..Received::default()
+        }
+    }
+
+    fn coordinator_of(&self, attempt: AttemptId) -> GroupId {
+        let named = gateway_of(attempt.txn.session).map(|(_, group)| group);
+        named.unwrap_or_else(|| coordinator_among(attempt.txn, self.coordinators))
+    }
+
+    /// Whether this attempt's messages may have come before, although that isn't remembered. A coordinator numbers its attempts in rising
+    /// order, so this only holds for one that more than [`DELIVERED_COMMITS_MAX`] others have overtaken, as when a deposed leader was paused.
+    fn may_have_forgotten(&self, attempt: AttemptId) -> bool {
+        let Some((latest, at)) = self.forgotten.get(&self.coordinator_of(attempt)) else {
+            return false;
+        };
+        let is_later = attempt.term > latest.term
+            || attempt.term == latest.term && AttemptId::precedes(latest.number, attempt.number);
+        !is_later && at.elapsed() < FORGOTTEN_LASTS && !self.commits.contains(&attempt)
+    }
+
     /// Whether messages of later log entries have come before, from the shard's next leader.
     fn is_late(&mut self, group: GroupId, index: u64) -> bool {
         let newest = self.indexes.get(&group);
@@ -41,11 +71,14 @@ impl Received {
         if !self.commits.insert(attempt) {
             return true;
         }
-        self.commits_in_order.push_back(attempt);
+        self.commits_in_order.push_back((attempt, Instant::now()));
         if DELIVERED_COMMITS_MAX.is_exceeded(self.commits.len())
-            && let Some(oldest) = self.commits_in_order.pop_front()
+            && let Some((oldest, at)) = self.commits_in_order.pop_front()
         {
             self.commits.remove(&oldest);
+            if !self.may_have_forgotten(oldest) {
+                self.forgotten.insert(self.coordinator_of(oldest), (oldest, at));
+            }
         }
         false
     }
@@ -56,17 +89,22 @@ impl State {
     pub(super) fn receive(&mut self, source: Source, messages: &[ChannelMessage]) -> u64 {
         match source {
             _ if self.names.is_empty() => 0,
+            // Delivering them could repeat them, and dropping them could lose them.
+            Source::Commit(attempt) if self.received.may_have_forgotten(attempt) => self.give_up(messages),
             Source::Commit(attempt) if self.received.is_repeated(attempt) => 0,
-            Source::Log(group, index) if self.received.is_late(group, index) => {
-                let channels = messages.iter().map(|it| (kind_of(it), it.channel.clone()));
-                self.disconnect(Some(channels.collect()));
-                0
-            }
+            Source::Log(group, index) if self.received.is_late(group, index) => self.give_up(messages),
             _ => messages
                 .iter()
                 .map(|it| self.publish(kind_of(it), &it.channel, &it.text))
                 .sum(),
         }
+    }
+
+    /// Disconnects the subscribers of messages that can't be delivered in their order. Returns that none was queued.
+    fn give_up(&mut self, messages: &[ChannelMessage]) -> u64 {
+        let channels = messages.iter().map(|it| (kind_of(it), it.channel.clone()));
+        self.disconnect(Some(channels.collect()));
+        0
     }
 }
 
@@ -270,6 +308,31 @@ mod tests {
             (log(0, 8), "late"),
         ];
         assert_eq!(all.map(|(source, text)| receive(source, text)), [1, 0, 1, 1, 0]);
+        assert!(listener.overflowed().now_or_never().is_some());
+    }
+
+    /// The bug: a commit's messages were delivered twice if enough other commits had come between the two copies.
+    #[tokio::test]
+    async fn a_commit_that_may_have_been_forgotten_ends_the_subscription() {
+        let hub = PubSub::new(2);
+        let mut listener = hub.listen(1);
+        listener.subscribe(Kind::Channel, &"c".into());
+        // The session chooses the coordinator.
+        let receive = |session, term, number, channel| {
+            let txn = TxnId { session, seq: 0 };
+            let source = Source::Commit(AttemptId { txn, term, number });
+            hub.inner
+                .lock()
+                .receive(source, &[ChannelMessage::new(channel, "text")])
+        };
+        assert_eq!(receive(0, 5, 1, "c"), 1);
+        for number in 0..DELIVERED_COMMITS_MAX.get() as u32 {
+            receive(0, 5, 2 + number, "other");
+        }
+        assert_eq!(receive(1, 1, 1, "c"), 1, "another coordinator has its own terms");
+        assert_eq!(receive(0, 6, 1, "c"), 1, "a new term begins with low numbers");
+        assert!(listener.overflowed().now_or_never().is_none());
+        assert_eq!(receive(0, 5, 1, "c"), 0);
         assert!(listener.overflowed().now_or_never().is_some());
     }
 }

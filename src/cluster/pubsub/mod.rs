@@ -270,6 +270,14 @@ impl State {
 }
 
 impl PubSub {
+    /// `coordinators`: how many the cluster was created with.
+    #[must_use]
+    pub(crate) fn new(coordinators: u16) -> PubSub {
+        let hub = PubSub::default();
+        hub.inner.lock().received = Received::new(coordinators);
+        hub
+    }
+
     /// A client's message queue, without subscriptions.
     #[must_use]
     pub fn listen(&self, id: u64) -> Listener {
