@@ -129,7 +129,7 @@ bounds! {
     /// How many refills of a peer are remembered.
     REFILLS_KEPT = 16, tiny 2..=4, by Test("the_oldest_refills_are_forgotten_but_not_that_there_were_some");
     /// Operators' calls about the entry of a halted replica that wait for a node.
-    ENTRY_CALLS_MAX = 16, tiny 1..=1, by Swarm;
+    ENTRY_CALLS_MAX = 16, tiny 1..=2, by Test("calls_about_entries_are_refused_while_too_many_wait");
 
     // ── Disks
     /// Operations that wait for a node's flusher.

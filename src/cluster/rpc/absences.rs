@@ -160,19 +160,53 @@ impl Router {
         })
     }
 
-    pub(crate) fn pass_entry_calls_to(&self, calls: mpsc::Sender<EntryCall>) {
-        // Can't fail: this is called once.
-        let _ = self.inner.absences.calls.set(calls);
+    pub(crate) fn receive_entry_calls(&self) -> mpsc::Receiver<EntryCall> {
+        self.inner.absences.receive_calls()
     }
 
     pub(crate) async fn answer_about_entry(&self, group: GroupId, request: EntryRequest) -> PeerReply {
+        self.inner.absences.call(group, request).await
+    }
+}
+
+impl Absences {
+    fn receive_calls(&self) -> mpsc::Receiver<EntryCall> {
+        let (calls, received) = mpsc::channel(ENTRY_CALLS_MAX.get());
+        // Can't fail: this is called once.
+        let _ = self.calls.set(calls);
+        received
+    }
+
+    async fn call(&self, group: GroupId, request: EntryRequest) -> PeerReply {
         let (answer, reply) = oneshot::channel();
-        let calls = self.inner.absences.calls.get();
+        let calls = self.calls.get();
         let busy = PeerReply::Failed(Failure::Busy);
         ENTRY_CALLS_MAX.note_if(calls.is_some_and(|calls| calls.capacity() == 0));
         if calls.is_none_or(|calls| calls.try_send((group, request, answer)).is_err()) {
             return busy;
         }
         reply.await.map_or(busy, PeerReply::Entry)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn calls_about_entries_are_refused_while_too_many_wait() {
+        use futures::FutureExt;
+
+        let absences = Absences::default();
+        let mut waiting = absences.receive_calls();
+        let call = || {
+            absences
+                .call(GroupId::Shard(0), EntryRequest::Find(1))
+                .now_or_never()
+        };
+        assert!((0..ENTRY_CALLS_MAX.get()).all(|_| call().is_none()));
+        assert!(matches!(call(), Some(PeerReply::Failed(Failure::Busy))));
+        ENTRY_CALLS_MAX.assert_reached();
+        assert!(waiting.try_recv().is_ok() && call().is_none());
     }
 }

@@ -13,7 +13,6 @@ use crate::rpc::absences::{Absence, EntryCall, EntryReply, EntryRequest, Halt};
 use crate::rpc::messages::PeerRequest;
 use crate::upkeep::rules::HOME;
 use quorate_base::GroupId;
-use quorate_base::bounds::ENTRY_CALLS_MAX;
 use quorate_host::blocking;
 use quorate_raft::halting::{EntryId, Gates, Obstacle, Ruling, Step, contents};
 
@@ -30,8 +29,7 @@ pub(super) fn start(replicas: &Replicas) {
     let Some(gates) = replicas.gates.clone() else {
         return;
     };
-    let (sender, calls) = mpsc::channel(ENTRY_CALLS_MAX.get());
-    replicas.router.pass_entry_calls_to(sender);
+    let calls = replicas.router.receive_entry_calls();
     quorate_host::spawn(save_progress(Arc::clone(&gates)));
     let halting = Halting {
         replicas: replicas.clone(),
