@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::base::bounds::{LISTENED_BYTES_MAX, TRACKED_PREFIXES_MAX};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
+use test_support::bounds::is_tiny;
 use test_support::wire::{encode, ends_with_dump};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use turmoil::net::TcpStream;
@@ -188,7 +190,9 @@ pub fn verdict(reply: &Frame) -> Verdict {
     match code {
         // A node that restarts while it is cut off from the others says LOADING.
         "TRYAGAIN" | "ABORTED" | "CLUSTERDOWN" | "MISCONF" | "LOADING" => Verdict::Refused,
-        "EXECABORT" if rest.contains("MISCONF") => Verdict::Refused,
+        "EXECABORT" if rest.contains("MISCONF") || rest.contains("because of: TRYAGAIN") => Verdict::Refused,
+        "ERR" if is_tiny(&LISTENED_BYTES_MAX) && rest.contains("may listen to") => Verdict::Refused,
+        "ERR" if is_tiny(&TRACKED_PREFIXES_MAX) && rest.contains("may track") => Verdict::Refused,
         "UNKNOWN" => Verdict::Unknown(rest.split(' ').next().unwrap_or("").to_owned()),
         _ => panic!("an unexpected error: {error}"),
     }

@@ -35,6 +35,7 @@ mod disk;
 mod emptied;
 mod expiring;
 mod feeds;
+mod filling;
 mod first_password;
 mod growing;
 mod history;
@@ -74,6 +75,7 @@ mod unpublished;
 mod upgrading;
 mod usurp;
 mod verify;
+mod visits;
 mod workload;
 mod world;
 
@@ -82,7 +84,10 @@ use std::panic::{self, AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::process::Command;
 
 use profile::Profile;
+use quorate::base::bounds::ReachedBy;
+use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use test_support::bounds;
 use world::World;
 
 /// The product's allocator. The simulation makes many small allocations.
@@ -311,8 +316,18 @@ fn run_here(runs: &Runs, seed: u64) {
         println!("seed {seed} panics: {}", text.lines().next().unwrap_or_default());
         usual(info);
     }));
-    let mut world = World::new(seed, runs.draw);
-    let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
+    let tiny = (runs.draw)(seed, &mut SmallRng::seed_from_u64(seed)).tiny_bounds(seed);
+    if !tiny.is_empty() {
+        println!("QUORATE_SIM_BOUNDS=\"{}\"", bounds::describe(&tiny));
+    }
+    let ((world, outcome), reached) = bounds::with(&tiny, || {
+        let mut world = World::new(seed, runs.draw);
+        let outcome = catch_unwind(AssertUnwindSafe(|| world.run()));
+        (world, outcome)
+    });
+    for bound in reached {
+        world.history.count(bound);
+    }
     let story = world.history.story.borrow();
     let told = match outcome {
         _ if std::env::var_os("QUORATE_SIM_TELL").is_some() => story.len(),
@@ -387,9 +402,37 @@ fn run_all(runs: &Runs) -> Option<(Stats, u64)> {
     Some((all, seeds))
 }
 
+/// Whether a series of so many seeds has all the default ones.
+fn is_whole(runs: &Runs, seeds: u64) -> bool {
+    number_from("QUORATE_SIM_FIRST").unwrap_or(0) == 0 && seeds >= runs.seeds
+}
+
+/// Checks that the swarm reaches each bound that is declared for it (P26). Any change of the server changes all runs, so the default seeds
+/// may miss a bound by chance. Then the series goes on until it has reached that one too.
+fn check_bounds(mut seen: Stats, seeds: u64) {
+    const FURTHER_SEEDS: u64 = 48;
+    let mut further = (seeds..seeds + FURTHER_SEEDS).filter(|seed| swarm::is_aged(*seed));
+    loop {
+        let missing = bounds::unreached(
+            |bound| bound.reached_by == ReachedBy::Swarm,
+            |name| seen.contains_key(name),
+        );
+        if missing.is_empty() {
+            return;
+        }
+        let Some(seed) = further.next() else {
+            panic!(
+                "no swarm run reaches {missing:?}: add a workload to filling.rs, or name another test in src/base/bounds.rs"
+            );
+        };
+        println!("seed {seed} runs as well, for {missing:?}");
+        seen.extend(run_apart(&SWARM, seed));
+    }
+}
+
 /// Checks that rare events have occurred. A short run need not contain them, but the default seeds do.
 fn check_rare(runs: &Runs, (seen, seeds): (&Stats, u64), rare: &[&str]) {
-    let is_whole = number_from("QUORATE_SIM_FIRST").unwrap_or(0) == 0 && seeds >= runs.seeds;
+    let is_whole = is_whole(runs, seeds);
     for &what in rare {
         let count = seen.get(what).copied().unwrap_or(0);
         assert!(count > 0 || !is_whole, "{seeds} runs contain no {what}");
@@ -438,8 +481,13 @@ fn clusters_stay_consistent_in_swarm_runs() {
             "keyspace events",
             "messages in order",
             "invalidations",
+            "writes of short sessions sent again",
+            "outcomes of short sessions",
         ];
         check_rare(&SWARM, (&all, seeds), &rare);
+        if is_whole(&SWARM, seeds) {
+            check_bounds(all, seeds);
+        }
     }
 }
 

@@ -1,10 +1,14 @@
 //! Requests under the client's own number (`QUORATE ONCE`), sent repeatedly through different nodes. They must be
 //! executed once. A copy that is executed again writes to one more key, which may be on another shard.
 
+use std::time::Duration;
+
+use quorate::base::bounds::SESSION_IDLE_MS;
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
+use tokio::time::Instant;
 
-use crate::client::{Client, Sent, Verdict, command, number, verdict};
+use crate::client::{Client, Sent, TIMEOUT, Verdict, command, number, verdict};
 use crate::history::Shared;
 use crate::workload::Worker;
 
@@ -22,6 +26,22 @@ pub enum Known {
     Open,
 }
 
+impl Known {
+    /// Whether the request may have been executed so many times.
+    pub fn allows(self, runs: i64) -> bool {
+        match self {
+            Known::Done => runs == 1,
+            Known::Aborted => runs == 0,
+            Known::Open => runs <= 1,
+        }
+    }
+}
+
+/// Whether the cluster still has to know a request that was first sent at this time, when a copy arrives that is sent now.
+pub fn is_remembered(first: Instant) -> bool {
+    first.elapsed() + TIMEOUT < Duration::from_millis(SESSION_IDLE_MS.get_u64())
+}
+
 fn keys(element: u64) -> [String; 2] {
     [format!("o:{element}"), format!("p:{element}")]
 }
@@ -35,7 +55,8 @@ impl Worker {
         let as_exec = self.rng.random_bool(0.3);
         let mut wanted = self.rng.random_range(1..4);
         let mut known = Known::Open;
-        for copy in 0..TRIES {
+        let first = Instant::now();
+        for copy in (0..TRIES).take_while(|_| is_remembered(first)) {
             // The last argument says that all earlier numbers of this client are finished.
             let mut commands = vec![command(&["QUORATE", "ONCE", &session, &seq, &seq])];
             if as_exec {
@@ -92,12 +113,10 @@ pub async fn check(client: &mut Client, history: &Shared) {
             panic!("MGET answers an array");
         };
         let [runs, others] = [&counts[0], &counts[1]].map(|count| number(count).unwrap_or(0));
-        let fits = match known {
-            Known::Done => runs == 1,
-            Known::Aborted => runs == 0,
-            Known::Open => runs <= 1,
-        };
-        assert!(fits, "{counter}, which is {known:?}, was executed {runs} times");
+        assert!(
+            known.allows(runs),
+            "{counter}, which is {known:?}, was executed {runs} times"
+        );
         // If the first copy of an `EXEC` was lost, a later one, which increments both keys, may have been the one executed.
         assert!(
             others <= runs,

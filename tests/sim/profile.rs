@@ -56,7 +56,8 @@ pub enum Scenario {
     /// Random crashes, partitions, clock jumps and disk faults.
     RandomFaults,
     /// The seed draws the workload, the features and the kinds of faults (`swarm.rs`). `combines`: most features are on, instead of few.
-    Swarm { combines: bool },
+    /// `is_aged`: some bounds are tiny.
+    Swarm { combines: bool, is_aged: bool },
     /// Log entries are counted without and with the feature that has this place in the table (`rounds.rs`).
     Rounds(usize),
     /// Clients give up on writes, and send newer ones (`abandoned.rs`).

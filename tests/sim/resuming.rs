@@ -22,7 +22,7 @@ const CLIENTS: u64 = 6;
 const SILENCE: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(100);
 
-struct Connection {
+pub struct Connection {
     kept: Resumable,
     stream: Option<TcpStream>,
     input: Vec<u8>,
@@ -33,7 +33,7 @@ struct Connection {
 }
 
 impl Connection {
-    fn new(seed: u64, history: &Shared) -> Connection {
+    pub fn new(seed: u64, history: &Shared) -> Connection {
         Connection {
             kept: Resumable::new(seed),
             stream: None,
@@ -101,7 +101,7 @@ impl Connection {
         }
     }
 
-    async fn run(&mut self, lines: &str) -> String {
+    pub async fn run(&mut self, lines: &str) -> String {
         let bytes = pipeline(lines);
         let first = self.rng.random_range(bytes.len() / 2..2 * bytes.len());
         for piece in bytes.chunks(first) {

@@ -5,15 +5,21 @@
 //! of each link and disk, the features, and the kinds of faults, which may be none.
 //!
 //! Features would hardly ever meet that way, so even seeds have most of them at once (P22), with clients that check them (`observers.rs`).
+//!
+//! Two of three runs are *aged* (P26): half of the bounds in `src/base/bounds.rs` are tiny, so that tables are as full as in an old or busy
+//! cluster. Further clients fill them (`filling.rs`, `visits.rs`), and more nodes restart and more slots move.
 
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::try_join_all;
 use quorate::base::GroupId;
+use quorate::base::bounds::{Bound, CAPTURED_BYTES_MAX, SESSION_IDLE_MS};
 use rand::RngExt;
 use rand::rngs::SmallRng;
+use test_support::bounds::{self, Tiny};
 
+use crate::filling;
 use crate::observers::Observer;
 use crate::profile::{Profile, Scenario, config, draw_reads};
 use crate::shape::{Behaviour, COMBINED, Lists, mostly, one_of};
@@ -22,6 +28,9 @@ use crate::world::{World, client_address};
 
 /// A run ends early after so many events of clients, since quick clusters would take long to simulate.
 const EVENTS_MAX: usize = 4000;
+/// The further clients of an aged run.
+const VISITORS: u64 = 4;
+const FILLERS: usize = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fault {
@@ -31,9 +40,25 @@ enum Fault {
     DeafNode,
     PausedNode,
     Resharding,
+    Restart,
+}
+
+pub fn is_aged(seed: u64) -> bool {
+    !seed.is_multiple_of(3)
 }
 
 impl Profile {
+    /// The bounds that are tiny in the run of this seed.
+    pub fn tiny_bounds(&self, seed: u64) -> Tiny {
+        if !matches!(self.scenario, Scenario::Swarm { is_aged: true, .. }) {
+            return Tiny::new();
+        }
+        // A feed ends when its queue overflows, and the consumer has to read all of it.
+        let allowed = |bound: &Bound| !self.feed || bound.name != CAPTURED_BYTES_MAX.name;
+        let aged_before = seed - seed / 3 - 1;
+        bounds::draw(aged_before, allowed)
+    }
+
     pub fn draw_swarm(seed: u64, rng: &mut SmallRng) -> Profile {
         let combines = seed.is_multiple_of(2);
         Profile {
@@ -53,7 +78,10 @@ impl Profile {
             partitions: rng.random_bool(0.5),
             reads: draw_reads(rng),
             feed: rng.random_bool(if combines { COMBINED } else { 0.15 }),
-            scenario: Scenario::Swarm { combines },
+            scenario: Scenario::Swarm {
+                combines,
+                is_aged: is_aged(seed),
+            },
             ..Profile::draw(rng)
         }
     }
@@ -61,9 +89,9 @@ impl Profile {
 
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
-    pub fn swarm(&mut self, combines: bool) {
+    pub fn swarm(&mut self, combines: bool, is_aged: bool) {
         self.draw_delays();
-        self.start_swarm(combines);
+        self.start_swarm(combines, is_aged);
         if self.rng.random_bool(if combines { COMBINED } else { 0.2 }) {
             self.order(
                 &["CONFIG", "SET", "notify-keyspace-events", "KEA"],
@@ -80,6 +108,12 @@ impl World<'_> {
             Fault::Resharding,
         ];
         faults.retain(|_| self.rng.random_bool(share));
+        if is_aged {
+            let more = [Fault::Restart, Fault::Resharding];
+            faults.extend(more.into_iter().filter(|_| self.rng.random_bool(0.7)));
+            // A jump would end sessions that clients have just used.
+            self.profile.clocks &= !bounds::is_tiny(&SESSION_IDLE_MS);
+        }
         self.tell(&format!("faults: {faults:?}"));
         self.history.count(if faults.is_empty() {
             "runs without faults"
@@ -101,7 +135,7 @@ impl World<'_> {
     }
 
     /// All clients share one host, since each host costs time in every step of the simulation.
-    fn start_swarm(&mut self, combines: bool) {
+    fn start_swarm(&mut self, combines: bool, is_aged: bool) {
         let shard = config(&self.profile)
             .ring()
             .shard_of(self.profile.lists.name(0).as_bytes());
@@ -123,6 +157,14 @@ impl World<'_> {
             let mut worker = self.swarm_worker(id);
             (worker.leader, worker.behaviour) = (behaviour.finds_leader.then_some(leader), behaviour);
             workers.push(worker.run().boxed_local());
+        }
+        if is_aged {
+            for id in 200..200 + VISITORS {
+                workers.push(self.swarm_worker(id).keep_visiting().boxed_local());
+            }
+            for (id, share) in (300..).zip(filling::shares(FILLERS, self.profile.feed, &mut self.rng)) {
+                workers.push(self.swarm_worker(id).keep_filling(share).boxed_local());
+            }
         }
         self.sim.client("swarm", async move {
             try_join_all(workers.into_iter().map(tokio::task::spawn_local)).await?;
@@ -190,6 +232,7 @@ impl World<'_> {
                 self.resume_reading(node, other);
             }
             Fault::PausedNode => self.with_paused(node, |world| world.run_for(lasts)),
+            Fault::Restart => self.reboot(node),
             Fault::Resharding => {
                 let shards = self.rng.random_range(1..=5).to_string();
                 self.order(&["QUORATE", "SHARDS", "SET", &shards], &self.running());

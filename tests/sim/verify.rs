@@ -3,9 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use quorate::base::bounds::SESSION_IDLE_MS;
 use quorate::base::{GroupId, RequestId, gateway_session};
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use serde_json::Value;
+use test_support::bounds::is_tiny;
 use test_support::checker::list_append::{Op, Outcome, Txn};
 
 use crate::client::{Client, Sent, Verdict, command, number, text, verdict};
@@ -17,7 +19,7 @@ use crate::workload::{ACCOUNTS, OPENING};
 use crate::world::gateways;
 
 /// How long a transaction may stay undecided while all nodes are up.
-const RESOLVED: Duration = Duration::from_secs(5);
+pub const RESOLVED: Duration = Duration::from_secs(5);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
 /// Repeats `look` every `every` of simulated time until it returns something. There is no timeout here: `look` can
@@ -236,10 +238,16 @@ async fn check_outcomes(client: &mut Client, history: &Shared) {
         let committed = until(LOOK_EVERY, async || {
             let status = text(&ask(client, &["TXN", "STATUS", &id]).await).expect("a word");
             let open = status != "committed" && status != "aborted";
+            // By now, the session may have been idle for too long. `visits.rs` asks in time.
+            if open && is_tiny(&SESSION_IDLE_MS) {
+                return Some(None);
+            }
             assert!(!open || start.elapsed() < RESOLVED * 2, "{id} is still {status}");
-            (!open).then_some(status == "committed")
-        })
-        .await;
+            (!open).then_some(Some(status == "committed"))
+        });
+        let Some(committed) = committed.await else {
+            continue;
+        };
         history.count("unknown outcomes resolved");
         // A committed transaction that also read something stays unknown to the checker, since its replies were lost.
         let at_now = history.now();

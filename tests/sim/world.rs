@@ -192,7 +192,7 @@ impl World<'_> {
         }
         match self.profile.scenario {
             Scenario::RandomFaults => self.strike_for(Duration::from_millis(self.profile.fault_ms)),
-            Scenario::Swarm { combines } => self.swarm(combines),
+            Scenario::Swarm { combines, is_aged } => self.swarm(combines, is_aged),
             Scenario::Rounds(feature) => self.count_rounds(feature),
             Scenario::Busy => self.read_busy_keys(),
             Scenario::Skewed(ms) => self.set_ttls_beside_a_wrong_clock(ms),

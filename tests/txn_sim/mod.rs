@@ -49,6 +49,8 @@ use world::World;
 const FEW_SEEDS: u64 = 50;
 const SEEDS: u64 = 6000;
 const SEEDS_OF_BATCHES: u64 = 2600;
+/// A series of so many runs has to reach each bound that it draws.
+const SEEDS_FOR_BOUNDS: u64 = 1000;
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 400;
 
@@ -117,6 +119,12 @@ fn simulate(simulation: Simulation, seeds: u64, wanted: &[&str]) {
         let seen = stats.0.get(what).copied().unwrap_or(0);
         assert!(seen > seeds / 100, "{seeds} runs contain only {seen} {what}");
     }
+    let missing =
+        test_support::bounds::unreached(|bound| simulation.draws(bound), |name| stats.0.contains_key(name));
+    assert!(
+        missing.is_empty() || seeds < SEEDS_FOR_BOUNDS,
+        "{seeds} runs never reach {missing:?}"
+    );
 }
 
 #[expect(clippy::panic, reason = "a test fails by panicking")]

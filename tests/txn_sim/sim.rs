@@ -10,7 +10,7 @@
 //! leader, also between two of its effects; gives a shard a new leader with another clock; restarts a replica from a
 //! snapshot; ends a gateway; or lets so much time pass that idle sessions expire. The gateways and leaders here
 //! imitate `src/cluster`, whose own code needs sockets. In some runs slots move between the shards all the time, and in some a change
-//! feed has all keys.
+//! feed has all keys. In one of five, some bounds of tables and counters are tiny.
 //!
 //! `batches/` is a second, smaller world, in which gateways commit their jobs through the scheduler.
 //!
@@ -23,8 +23,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::sync_channel;
 use std::thread;
 
+use quorate_base::bounds::{
+    ABSENT_KEYS_MAX, ATTEMPTS_BEFORE_WRAP, BATCH_JOBS_MAX, Bound, EXPIRE_KEYS_MAX, PARKED_MAX, PREPARED_MAX,
+    REMOVAL_BUCKETS, SESSIONS_MAX, SHARED_TRIES_MAX,
+};
+use test_support::bounds::{self, Tiny};
+
 use super::batches;
-use super::world::{Stats, World};
+use super::world::{Stats, World, upgrades};
+
+const AGED_EVERY: u64 = 5;
+
+/// Whether some bounds are tiny in the run of this seed (P26).
+pub fn is_aged(seed: u64) -> bool {
+    seed % AGED_EVERY == 3
+}
 
 /// Why a run failed, with its event log if it was traced.
 #[derive(Debug)]
@@ -58,10 +71,38 @@ pub enum Simulation {
 impl Simulation {
     /// Runs one seed. Returns how often each kind of event occurred.
     pub fn run(self, seed: u64, traced: bool) -> Result<Stats, Failure> {
-        match self {
+        let tiny = if is_aged(seed) {
+            bounds::draw(seed / AGED_EVERY, |bound| {
+                // Older rules can't cope with it.
+                self.draws(bound) && !(upgrades(seed) && bound.name == ATTEMPTS_BEFORE_WRAP.name)
+            })
+        } else {
+            Tiny::new()
+        };
+        let (mut ended, reached) = bounds::with(&tiny, || match self {
             Simulation::Transactions => run(seed, traced).map(|world| world.stats),
             Simulation::Batches => batches::run(seed, traced).map(|(stats, _)| stats),
+        });
+        match &mut ended {
+            Ok(stats) => reached.into_iter().for_each(|bound| stats.add(bound)),
+            Err(failure) if !tiny.is_empty() => {
+                failure
+                    .story
+                    .push(format!("QUORATE_SIM_BOUNDS=\"{}\"", bounds::describe(&tiny)));
+            }
+            Err(_) => {}
         }
+        ended
+    }
+
+    /// Whether aged runs may have a tiny value for this bound. Then a series of runs has to reach it.
+    pub fn draws(self, bound: &Bound) -> bool {
+        let of_both = [&SESSIONS_MAX, &PREPARED_MAX, &ATTEMPTS_BEFORE_WRAP];
+        let own = match self {
+            Simulation::Transactions => [&ABSENT_KEYS_MAX, &REMOVAL_BUCKETS, &EXPIRE_KEYS_MAX],
+            Simulation::Batches => [&PARKED_MAX, &BATCH_JOBS_MAX, &SHARED_TRIES_MAX],
+        };
+        of_both.iter().chain(&own).any(|drawn| drawn.name == bound.name)
     }
 }
 

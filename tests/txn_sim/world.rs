@@ -17,6 +17,7 @@ use super::model::Model;
 use super::numbers::Gateway;
 use super::op::{Moment, Op, State};
 use super::served::Versions;
+use super::sim::is_aged;
 use super::slots::Moves;
 use super::workload::{Kind, first_commands};
 use test_support::rng::Rng;
@@ -124,6 +125,11 @@ const NIGHT_MS: Millis = 15 * 60 * 1000;
 /// Longer than the rounds after the last fault, so whatever waits for such a deadline is found to hang.
 const ENDLESS_MS: Millis = 1 << 40;
 
+/// See [`Profile::upgrades`].
+pub fn upgrades(seed: u64) -> bool {
+    seed % 8 == 6 || seed % 32 == 19
+}
+
 impl Profile {
     fn draw(seed: u64, rng: &mut Rng) -> Profile {
         let is_endless = rng.per_mille(120);
@@ -138,13 +144,14 @@ impl Profile {
             skew: [0, 5, 40, 150][rng.index(4)],
             // The reply table relies on this: no operation is still valid after an idle session has been forgotten.
             nights: if !is_endless && rng.per_mille(100) { 3 } else { 0 },
-            ops: 5 + rng.index(22),
+            // Each numbered operation has a session of its own, so they fill the reply tables.
+            ops: 5 + rng.index(22) + if is_aged(seed) { 20 } else { 0 },
             focus: Kind::some_focus(rng),
             // Derived from the seed, not drawn, so that all other seeds keep their runs.
-            numbered: seed % 8 == 7 || seed % 16 == 3,
+            numbered: seed % 8 == 7 || seed % 16 == 3 || is_aged(seed),
             moves_slots: seed % 8 == 3,
             locks: seed % 8 == 1 || seed % 16 == 11,
-            upgrades: seed % 8 == 6 || seed % 32 == 19,
+            upgrades: upgrades(seed),
             time_limit: 20 + rng.below(100),
             timeout: if is_endless {
                 ENDLESS_MS
