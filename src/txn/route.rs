@@ -151,7 +151,6 @@ mod tests {
     use super::*;
     use crate::Optimistic;
     use quorate_base::RequestId;
-    use quorate_base::{GroupId, RequestId};
     use quorate_machine::commands::parsed;
 
     /// A key's shard is its first digit. Shard 9 has no leader, and the key `1hot` is contended.
