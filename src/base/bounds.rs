@@ -32,13 +32,13 @@ bounds! {
     // ── Sessions
     /// The memory of clients' live sessions and their replies on one node. Beyond it, or beyond a quarter of the node's memory limit, new
     /// sessions are refused.
-    SESSIONS_BYTES_MAX = 1 << 30, tiny 16 << 10..=64 << 10, by Swarm;
+    SESSIONS_BYTES_MAX = 1 << 30, tiny 16 << 10..=64 << 10, with [SESSION_IDLE_MS], by Swarm;
     /// Idle sessions of which a reply table keeps the watermark. The one that has been idle longest is forgotten first.
-    IDLE_SESSIONS_MAX = 16 << 10, tiny 1..=8, by Swarm;
+    IDLE_SESSIONS_MAX = 16 << 10, tiny 1..=8, with [SESSION_IDLE_MS], by Swarm;
     /// Ended sessions of which a reply table keeps the watermark.
-    ENDED_SESSIONS_MAX = 4096, tiny 1..=4, by Swarm;
+    ENDED_SESSIONS_MAX = 4096, tiny 1..=2, by Swarm;
     /// Sessions that one log entry makes idle, and that it forgets.
-    EXPIRE_SESSIONS_MAX = 512, tiny 1..=2, by Swarm;
+    EXPIRE_SESSIONS_MAX = 512, tiny 1..=2, with [SESSION_IDLE_MS], by Swarm;
     /// Words of 64 bits in a reply table's filter of forgotten sessions. Snapshots depend on it.
     FORGOTTEN_FILTER_WORDS = 64 << 10, tiny 1..=2, by Test("sessions_keep_their_promises_while_every_bound_is_reached");
     /// Sessions in one reply table under the rules of 0.3.0 and earlier. Logs depend on it.

@@ -15,9 +15,7 @@ pub type Tiny = Vec<(&'static Bound, usize)>;
 
 /// The bounds that simulations draw, and have to reach.
 fn drawable() -> impl Iterator<Item = &'static Bound> {
-    let all = ALL.iter().copied();
-    let all = all.filter(|bound| bound.name != "SESSIONS_MAX"); // The reply table drops live sessions when it is full.
-    all.filter(|_| ARE_ADJUSTABLE)
+    ALL.iter().copied().filter(|_| ARE_ADJUSTABLE)
 }
 
 /// Draws tiny values for half of the `allowed` bounds. If all were tiny, the narrowest queue would keep the others from filling. The runs

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use super::{Execution, Plan};
 use quorate_base::{GroupId, RequestId};
-use quorate_machine::{Command, Condition, ReplySize, Rules, Touches};
+use quorate_machine::{Command, Condition, ReplySize, Rules, SessionOwner, Touches};
 
 /// Larger transactions are not merged with others.
 const MERGED_BYTES_MAX: usize = 64 << 10;
@@ -142,8 +142,14 @@ pub fn can_join(command: &Command) -> bool {
 /// The coordinator that a client's number names, among the first `count` ones.
 #[must_use]
 pub fn coordinator_among(id: RequestId, count: u16) -> GroupId {
-    let place = (id.session ^ u128::from(id.seq)) % u128::from(count.max(1));
-    GroupId::Coordinator(u16::try_from(place).unwrap_or(0))
+    let (count, seq) = (u128::from(count.max(1)), u128::from(id.seq));
+    // With a sum, numbers that differ by a multiple of the count have the same coordinator, whatever the low bits of the session are.
+    let mixed = if SessionOwner::is_in(id.session) {
+        id.session % count + seq
+    } else {
+        id.session ^ seq
+    };
+    GroupId::Coordinator(u16::try_from(mixed % count).unwrap_or(0))
 }
 
 #[cfg(test)]

@@ -261,9 +261,10 @@ fn sessions_keep_their_promises_while_every_bound_is_reached() {
             assert_eq!(shard.machine.session_figures().bytes, 0, "memory stays in use");
         }
     }
-    for bound in tiny {
-        assert!(bound.was_reached(), "{}", bound.name);
-    }
+    IDLE_SESSIONS_MAX.assert_reached();
+    ENDED_SESSIONS_MAX.assert_reached();
+    EXPIRE_SESSIONS_MAX.assert_reached();
+    FORGOTTEN_FILTER_WORDS.assert_reached();
 }
 
 #[cfg(any(feature = "mutants", debug_assertions))]

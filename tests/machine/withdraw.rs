@@ -184,9 +184,22 @@ fn under_released_rules_a_full_table_drops_sessions() {
         for _ in 0..2 {
             assert_eq!(talk.ask(gone.clone()), refused(Refusal::Finished), "{group}");
         }
-        let known = talk.ask(other(first, Body::Withdraw));
+        let known = talk.ask(other(first + 47, Body::Withdraw));
         assert_ne!(known, refused(Refusal::Finished), "{group}");
+        let mut newcomer = if group == SHARD {
+            run("SET a 1")
+        } else {
+            decide(1, Decision::Abort, 0)
+        };
+        newcomer.id = Some(txn(1));
+        talk.ask(newcomer);
+        assert_eq!(
+            talk.ask(other(first, Body::Withdraw)),
+            refused(Refusal::Finished),
+            "{group}"
+        );
     }
+    RELEASED_SESSIONS_MAX.assert_reached();
 }
 
 #[test]

@@ -124,6 +124,14 @@ impl Connection {
         self.history.tell(|| format!("{lines}: {replies}"));
         replies
     }
+
+    /// Ends the session, unless its node has failed.
+    pub async fn quit(mut self) {
+        let message = self.kept.step(&pipeline("QUIT"));
+        if self.send(&message).await.is_some() {
+            self.receive().await;
+        }
+    }
 }
 
 struct Application {

@@ -147,7 +147,8 @@ async fn check_unknown_ids(nodes: &[SocketAddr]) {
         for &node in nodes {
             let mut client = Client::new(node);
             until(LOOK_EVERY, async || {
-                let status = text(&ask(&mut client, &["TXN", "STATUS", &id]).await).expect("a word");
+                let status =
+                    text(&ask(&mut client, &["TXN", "STATUS", &id, "RECENT"]).await).expect("a word");
                 let aborted = status == "aborted";
                 assert!(
                     aborted || start.elapsed() < RESOLVED,

@@ -139,6 +139,7 @@ impl Worker {
             && let Ok(runs) = reply.parse()
         {
             visit.learn_runs(Some(runs));
+            connection.quit().await;
         }
     }
 
@@ -157,7 +158,7 @@ impl Worker {
             .to_string();
             let start = Instant::now();
             let known = until(Duration::from_millis(50), async || {
-                match text(&ask(&mut client, &["TXN", "STATUS", &id]).await).as_deref() {
+                match text(&ask(&mut client, &["TXN", "STATUS", &id, "RECENT"]).await).as_deref() {
                     Some("committed") => return Some(Known::Done),
                     Some("aborted") => return Some(Known::Aborted),
                     status => assert!(

@@ -25,7 +25,7 @@ use std::thread;
 
 use quorate_base::bounds::{
     ABSENT_KEYS_MAX, ATTEMPTS_BEFORE_WRAP, BATCH_JOBS_MAX, Bound, EXPIRE_KEYS_MAX, PARKED_MAX, PREPARED_MAX,
-    REMOVAL_BUCKETS, SESSIONS_MAX, SHARED_TRIES_MAX,
+    REMOVAL_BUCKETS, SHARED_TRIES_MAX,
 };
 use test_support::bounds::{self, Tiny};
 
@@ -97,7 +97,7 @@ impl Simulation {
 
     /// Whether aged runs may have a tiny value for this bound. Then a series of runs has to reach it.
     pub fn draws(self, bound: &Bound) -> bool {
-        let of_both = [&SESSIONS_MAX, &PREPARED_MAX, &ATTEMPTS_BEFORE_WRAP];
+        let of_both = [&PREPARED_MAX, &ATTEMPTS_BEFORE_WRAP];
         let own = match self {
             Simulation::Transactions => [&ABSENT_KEYS_MAX, &REMOVAL_BUCKETS, &EXPIRE_KEYS_MAX],
             Simulation::Batches => [&PARKED_MAX, &BATCH_JOBS_MAX, &SHARED_TRIES_MAX],

@@ -296,6 +296,7 @@ mod tests {
                 name: None,
                 home: Some((9, node)),
                 member,
+                token: String::new(),
             };
             let is_noted = note_caller(&mut all, &BTreeMap::new(), request);
             assert_eq!(is_noted, node <= CALLERS_MAX.get_u64());
