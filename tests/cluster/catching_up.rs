@@ -65,6 +65,11 @@ fn a_node_whose_keys_were_all_replaced_catches_up_in_the_memory_of_one_copy() {
     let mut nodes = Nodes::start(|text| text.replace("\nshards = 4", "\nshards = 1"));
     fill(&nodes, "old");
     wait_until_equal(&nodes);
+    // Reading a snapshot takes memory of its own, so a plain restart is the measure.
+    call(&mut nodes.client_for_slow_scripts(3), &["SAVE"]);
+    nodes.kill(3);
+    nodes.launch(3, None);
+    wait_until_equal(&nodes);
     let usual = peak_mib(&nodes);
     nodes.kill(3);
     fill(&nodes, "newer");

@@ -383,6 +383,7 @@ fn add_a_node_when_nearly_full(policy: &str) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_that_is_added_to_a_nearly_full_cluster_has_no_write_refused() {
     add_a_node_when_nearly_full("noeviction");
 }
