@@ -408,7 +408,10 @@ fn a_session_belongs_to_its_user(nodes: &Nodes) {
         &shop.run(&format!("{}; {} RECENT", status(2), status(3))),
         "committed; aborted",
     );
-    check(&shop.run(&once(3, "INCR shop:orders")), "…ABORTED…");
+    check(
+        &shop.run("QUORATE CALL 7f3a 3 3 INCR shop:orders"),
+        "(error) TRYAGAIN…given up",
+    );
     check(&shop.run(&once(2000, "INCR shop:orders")), "…[3]");
     // An administrator asks for the ids of all users.
     check(&run(nodes, &status(2000)), "committed");

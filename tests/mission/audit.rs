@@ -101,7 +101,9 @@ fn administrative_commands_are_logged_once_with_user_address_and_outcome() {
         .read_exact(&mut [0; 35])
         .expect("it tells the cluster's id");
     resumable.step(&pipeline("FLUSHALL"));
-    stream.write_all(&resumable.resume()).expect("it reads");
+    // The first step never writes.
+    let steps = [resumable.resume(), resumable.step(b"")].concat();
+    stream.write_all(&steps).expect("it reads");
     node.check(&stream, &["default FLUSHALL: ok"]);
 
     node.run(
