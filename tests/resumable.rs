@@ -335,9 +335,11 @@ fn no_write_follows_a_failure(nodes: &Nodes) {
 /// The memory that each node's replicas keep for sessions.
 fn kept_for_sessions(nodes: &Nodes) -> [u64; 3] {
     [1, 2, 3].map(|node| {
-        let Ok(Reply::Bulk(info)) = nodes.client(node).call(&["INFO", "memory"]) else {
-            panic!("INFO answers a text");
+        let info = match nodes.client(node).call(&["INFO", "memory"]) {
+            Ok(Reply::Bulk(info)) => Some(info),
+            _ => None,
         };
+        let info = info.expect("INFO answers a text");
         let info = String::from_utf8_lossy(&info).into_owned();
         let line = info
             .lines()

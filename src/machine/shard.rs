@@ -62,7 +62,7 @@ use super::sessions::Known;
 use super::slots::SlotState;
 use super::writes::Writes;
 use quorate_base::bounds::PARKED_MAX;
-use quorate_base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, gateway_of, mutant};
+use quorate_base::{AttemptId, GroupId, Micros, Millis, Mutant, Reply, RequestId, mutant};
 
 /// A prepared transaction: its buffered writes, its scope, which is locked, and its vote.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -379,39 +379,6 @@ impl Shard {
         let scope = scope_of(commands, conditions);
         // Parked requests must not share the keys' bytes, see `Request::detach`.
         (!self.head.locks.in_the_way(&scope).is_empty()).then(|| scope.detached())
-    }
-
-    /// Whether the request may have been executed and forgotten with its session, so that it must neither run nor be told as refused. Must
-    /// be called before `Sessions::look_up`, which creates the session.
-    fn is_forgotten(&self, request: &Request) -> bool {
-        let (sessions, is_withdrawal) = (&self.head.sessions, matches!(request.body, Body::Withdraw));
-        request.id.map_or(is_withdrawal, |id| {
-            sessions.is_stray(id, request.deadline)
-                || is_withdrawal && sessions.may_have_dropped(id.session, self.keyspace.rules)
-        })
-    }
-
-    pub(super) fn remember(&mut self, id: Option<RequestId>, response: &Response) {
-        if id.is_some() {
-            self.keep(id, response.clone());
-        }
-    }
-
-    fn keep(&mut self, id: Option<RequestId>, response: Response) {
-        if mutant::is(Mutant::RefusalsNotRemembered) && !matches!(response, Response::Replies(_)) {
-            return;
-        }
-        match id {
-            // Another shard may execute the request under the same number.
-            Some(id)
-                if matches!(response, Response::Refused(Refusal::Moved))
-                    && gateway_of(id.session).is_none() =>
-            {
-                self.head.sessions.forget(id);
-            }
-            Some(id) => self.record(id, response),
-            None => {}
-        }
     }
 
     fn park(&mut self, ticket: Ticket, request: Request, scope: Scope) -> Option<Response> {

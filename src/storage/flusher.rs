@@ -299,10 +299,10 @@ impl Flusher {
                 }
             }
             dones.extend(op.done);
-            next = if !JOURNAL_FRAME_BYTES.is_reached(size) {
-                self.backlog.pop_front().or_else(|| self.ops.try_recv().ok())
-            } else {
+            next = if JOURNAL_FRAME_BYTES.is_reached(size) {
                 None
+            } else {
+                self.backlog.pop_front().or_else(|| self.ops.try_recv().ok())
             };
         }
         let needed = !records.is_empty() || !dones.is_empty();

@@ -243,11 +243,15 @@ fn after_all_clocks_were_a_year_ahead_status_names_the_way_out_and_it_keeps_all_
             .status(1)
             .is_some_and(|status| status["log_time_ahead_s"].is_null())
     );
-    NODES.iter().for_each(|&node| clocks.set(node, 365 * DAY_MS));
+    for node in NODES {
+        clocks.set(node, 365 * DAY_MS);
+    }
     eventually("the key expires", SOON, || {
         (say(client, "EXISTS lost") == Reply::Int(0)).then_some(())
     });
-    NODES.iter().for_each(|&node| clocks.set(node, 0));
+    for node in NODES {
+        clocks.set(node, 0);
+    }
     for node in NODES {
         eventually("the node tells", SOON, || {
             clocks.nodes.status(node)?["log_time_ahead_s"].as_u64()

@@ -314,7 +314,7 @@ fn a_stated_limit_counts_where_the_container_shows_none() {
             root.path(),
             "proc/self/status",
             &format!("RssAnon: {} kB\n", bytes >> 10),
-        )
+        );
     };
     resident(50 * MB);
     let mut nodes = Nodes::prepare(|config| config.replace("id = 3", "id = 3\ncontainer_memory = \"512mb\""));
@@ -372,7 +372,10 @@ fn add_a_node_when_nearly_full(policy: &str) {
         }
         (nodes.is_at_rest() && nodes.command(&["shards"]).code == Some(0)).then_some(())
     });
-    assert_eq!(call(&mut client, &["DBSIZE"]), Reply::Int(keys as i64));
+    assert_eq!(
+        call(&mut client, &["DBSIZE"]),
+        Reply::Int(i64::try_from(keys).expect("a small number"))
+    );
     for node in nodes.members() {
         let peak = info(&mut nodes.client(node), "used_memory_peak");
         assert!(

@@ -177,24 +177,27 @@ fn under_released_rules_a_full_table_drops_sessions() {
             request.id = Some(RequestId { session, seq: 1 });
             request
         };
-        let first = 1000;
-        let all = (0..RELEASED_SESSIONS_MAX.get() as u128).map(|n| other(first + n, Body::Withdraw));
-        talk.entry(all.collect());
-        let gone = other(1, Body::Withdraw);
-        for _ in 0..2 {
-            assert_eq!(talk.ask(gone.clone()), refused(Refusal::Finished), "{group}");
-        }
-        let known = talk.ask(other(first + 47, Body::Withdraw));
-        assert_ne!(known, refused(Refusal::Finished), "{group}");
-        let mut newcomer = if group == SHARD {
-            run("SET a 1")
-        } else {
-            decide(1, Decision::Abort, 0)
+        let write = |session: u128| {
+            let mut request = if group == SHARD {
+                run("SET a 1")
+            } else {
+                decide(1, Decision::Abort, 0)
+            };
+            if let Body::Decide(decide) = &mut request.body {
+                decide.txn.session = session;
+            }
+            other(session, request.body)
         };
-        newcomer.id = Some(txn(1));
-        talk.ask(newcomer);
-        assert_eq!(
-            talk.ask(other(first, Body::Withdraw)),
+        talk.entry((1000..1049).map(write).collect());
+        for gone in [1, 1, 1000] {
+            assert_eq!(
+                talk.ask(other(gone, Body::Withdraw)),
+                refused(Refusal::Finished),
+                "{group}"
+            );
+        }
+        assert_ne!(
+            talk.ask(other(1048, Body::Withdraw)),
             refused(Refusal::Finished),
             "{group}"
         );

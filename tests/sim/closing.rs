@@ -137,9 +137,8 @@ impl World<'_> {
         }
         // The leader of the hot key's shard is its home.
         let first_home = self.preferred(GroupId::Shard(0));
-        let pause = std::env::var("PAUSE").map_or(2800, |ms| ms.parse().unwrap());
         self.run_for(Duration::from_millis(1000));
-        self.with_paused(first_home, |world| world.run_for(Duration::from_millis(pause)));
+        self.with_paused(first_home, |world| world.run_for(Duration::from_millis(2800)));
         self.run_for(Duration::from_millis(1500));
         self.sim.client("counting", async move {
             let keys = visits.borrow().clone();

@@ -218,7 +218,6 @@ fn the_simulation_finds_the_faults_of_pipelines() {
 fn the_simulation_finds_the_faults_of_resumable_connections() {
     for (mutant, failure) in [
         (Mutant::FirstStepWrites, "not exactly once: a late copy"),
-        (Mutant::UnansweredCopiesIgnored, "not exactly once: a late copy"),
         (Mutant::StepsUnnumbered, "not exactly once"),
         (Mutant::LostWatchForgotten, "EXEC has run"),
         (Mutant::BlockingCopyWaits, "not exactly once: a pop"),

@@ -113,8 +113,6 @@ macro_rules! with_faults_of_transactions {
             SessionsShared "sessions-shared" "P4" Sessions;
             /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
             FirstStepWrites "first-step-writes" "P26" Closes;
-            /// A session ends for good although one of its node's messages got no answer.
-            UnansweredCopiesIgnored "unanswered-copies-ignored" "P26" Closes;
 
             // ── First phase at a participant
             /// WATCH over several shards: a prepare doesn't check its conditions.

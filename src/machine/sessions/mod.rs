@@ -98,6 +98,10 @@ struct Queues {
     from = "stored::Released<T>",
     bound(deserialize = "T: Record + Deserialize<'de>")
 )]
+#[expect(
+    clippy::struct_field_names,
+    reason = "the other fields describe these sessions"
+)]
 pub(crate) struct Sessions<T: Record> {
     sessions: OrdMap<SessionId, Session<T>>,
     queues: Queues,

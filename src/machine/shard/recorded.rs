@@ -7,9 +7,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::Shard;
 use crate::keyspace::Garbage;
-use crate::request::{Response, Ticket};
+use crate::request::{Body, Refusal, Request, Response, Ticket};
 use crate::sessions::Record;
-use quorate_base::RequestId;
+use quorate_base::{Mutant, RequestId, gateway_of, mutant};
 
 /// Smaller replies have at most some thousand elements.
 const SHARED_BYTES_MIN: usize = 256 << 10;
@@ -72,6 +72,39 @@ impl<'de> Deserialize<'de> for Recorded {
 }
 
 impl Shard {
+    /// Whether the request may have been executed and forgotten with its session, so that it must neither run nor be told as refused. Must
+    /// be called before `Sessions::look_up`, which creates the session.
+    pub(super) fn is_forgotten(&self, request: &Request) -> bool {
+        let (sessions, is_withdrawal) = (&self.head.sessions, matches!(request.body, Body::Withdraw));
+        request.id.map_or(is_withdrawal, |id| {
+            sessions.is_stray(id, request.deadline)
+                || is_withdrawal && sessions.may_have_dropped(id.session, self.keyspace.rules)
+        })
+    }
+
+    pub(crate) fn remember(&mut self, id: Option<RequestId>, response: &Response) {
+        if id.is_some() {
+            self.keep(id, response.clone());
+        }
+    }
+
+    pub(super) fn keep(&mut self, id: Option<RequestId>, response: Response) {
+        if mutant::is(Mutant::RefusalsNotRemembered) && !matches!(response, Response::Replies(_)) {
+            return;
+        }
+        match id {
+            // Another shard may execute the request under the same number.
+            Some(id)
+                if matches!(response, Response::Refused(Refusal::Moved))
+                    && gateway_of(id.session).is_none() =>
+            {
+                self.head.sessions.forget(id);
+            }
+            Some(id) => self.record(id, response),
+            None => {}
+        }
+    }
+
     pub(super) fn record(&mut self, id: RequestId, response: Response) {
         let recorded = Recorded::from(response);
         if let Recorded::Shared(response, _) = &recorded {
