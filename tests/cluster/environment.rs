@@ -438,11 +438,21 @@ fn a_copy_of_a_running_node_does_not_serve() {
     let [first] = grown();
     let mut copy = Node::new();
     copy.set_secret();
+    let pid = first.child.as_ref().expect("it runs").id().to_string();
+    let signal = |name: &str| {
+        let sent = Command::new("sh")
+            .args(["-c", &format!("kill {name} {pid}")])
+            .status();
+        assert!(sent.expect("kill can be run").success());
+    };
+    // As a snapshot of the volume: a copy of files that change meanwhile is refused as damaged.
+    signal("-STOP");
     let copied = Command::new("cp")
         .arg("-a")
         .arg(first.dir.path().join("quorate-node"))
         .arg(copy.dir.path())
         .status();
+    signal("-CONT");
     assert!(copied.expect("cp can be run").success());
     copy.start();
     copy.ends_with(&format!("node 1 already runs at {}", first.peer()));

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use quorate::base::bounds::{LISTENED_BYTES_MAX, TRACKED_PREFIXES_MAX};
+use quorate::base::bounds::{LISTENED_BYTES_MAX, SESSIONS_BYTES_MAX, TRACKED_PREFIXES_MAX};
 use redis_protocol::resp2::decode::decode_bytes_mut;
 use redis_protocol::resp2::encode::extend_encode;
 use redis_protocol::resp2::types::BytesFrame as Frame;
@@ -194,6 +194,8 @@ pub fn verdict(reply: &Frame) -> Verdict {
         "ERR" if is_tiny(&LISTENED_BYTES_MAX) && rest.contains("may listen to") => Verdict::Refused,
         "ERR" if is_tiny(&TRACKED_PREFIXES_MAX) && rest.contains("may track") => Verdict::Refused,
         "UNKNOWN" => Verdict::Unknown(rest.split(' ').next().unwrap_or("").to_owned()),
+        // A node that has no room for a new session refuses its number.
+        _ if is_tiny(&SESSIONS_BYTES_MAX) && rest.contains("QUORATE ONCE before") => Verdict::Refused,
         _ => panic!("an unexpected error: {error}"),
     }
 }
