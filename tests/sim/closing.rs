@@ -137,7 +137,7 @@ impl World<'_> {
         }
         // The leader of the hot key's shard is its home.
         let first_home = self.preferred(GroupId::Shard(0));
-        self.run_for(Duration::from_millis(1000));
+        self.run_for(Duration::from_secs(1));
         self.with_paused(first_home, |world| world.run_for(Duration::from_millis(2800)));
         self.run_for(Duration::from_millis(1500));
         self.sim.client("counting", async move {

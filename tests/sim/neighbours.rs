@@ -175,14 +175,14 @@ impl World<'_> {
         // The first cluster's calls must not end it at a restart either.
         self.reboot(2);
         self.check_disks(first, hosts, Duration::from_secs(2));
-        hosts
-            .iter()
-            .for_each(|&host| self.wait_until_served(host, "second"));
+        for &host in hosts {
+            self.wait_until_served(host, "second");
+        }
         self.wait_until_served(0, "first");
         self.mount(2, &volume);
-        SPARE
-            .iter()
-            .for_each(|&host| self.mount(host, &SimDisk::new(0, 0)));
+        for host in SPARE {
+            self.mount(host, &SimDisk::new(0, 0));
+        }
         self.history.count("second clusters");
     }
 

@@ -122,7 +122,7 @@ impl Worker {
             Verdict::Done(Frame::Array(replies)) => visit.learn_runs(number(&replies[0])),
             Verdict::Done(reply) => visit.learn_runs(number(&reply)),
             _ if matches!(reply, Frame::Error(why) if why.starts_with("ABORTED ")) => {
-                visit.learn(Known::Aborted)
+                visit.learn(Known::Aborted);
             }
             Verdict::Refused | Verdict::Unknown(_) => {}
         }
