@@ -41,23 +41,25 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant.name() {
+        "vote-not-waited-for" => 152,
+        "lease-outlives-leader" => 122,
+        "lease-counted-from-answer" => 119,
+        "reads-pass-later-locks" => 93,
         "lease-forgotten-at-restart" => 91,
-        "reads-pass-later-locks" => 90,
         "found-vote-leads" | "acknowledged-before-write" => 76,
         "lease-kept-over-restart" => 73,
-        "lease-counted-from-answer" | "id-used-again" => 71,
+        "id-used-again" => 71,
         "lease-without-margin" => 64,
-        "vote-not-waited-for" => 62,
-        "lease-outlives-leader" => 58,
+        "transferred-before-messages" => 23,
         "silent-home-taken-for-abort" => 18,
         "lease-kept-after-slots-left" => 12,
         "new-replica-takes-any-term" => 11,
         "records-follow-keys" => 10,
-        "script-time-unseen" | "abandoned-transactions-go-on" => 8,
+        "script-time-unseen" | "abandoned-transactions-go-on" | "follower-reads-unasked" => 8,
         "one-replica-differs" => 6,
         "stamped-value-lost" => 5,
         "term-without-entry" => 4,
-        "versions-dont-rise" | "slot-served-by-two" | "follower-reads-unasked" => 3,
+        "versions-dont-rise" | "slot-served-by-two" => 3,
         "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
         "feed-splits-transaction"
         | "repair-without-peers"
