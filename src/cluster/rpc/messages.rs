@@ -240,8 +240,7 @@ impl PeerRequest {
     #[must_use]
     pub fn since(&self) -> u32 {
         match self {
-            PeerRequest::Read(Read::Session(_)) => 20,
-            PeerRequest::Read(read) if read.is_watch() => 19,
+            PeerRequest::Read(read) => since_of_read(read),
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)
             | PeerRequest::Entry(_)
@@ -250,8 +249,7 @@ impl PeerRequest {
             | PeerRequest::SharedSettings
             | PeerRequest::Capacity
             | PeerRequest::HostMaster(..) => 19,
-            PeerRequest::Read(Read::Pipeline { .. } | Read::Settings | Read::Captured { .. })
-            | PeerRequest::Captured { .. }
+            PeerRequest::Captured { .. }
             | PeerRequest::Copy(CopyRequest::ValkeyPart { .. })
             | PeerRequest::PubSub(
                 PubSubRequest::Undelivered(_)
@@ -273,7 +271,6 @@ impl PeerRequest {
             | PeerRequest::Holdings => 18,
             PeerRequest::Settings(all) if all.iter().any(|&(one, value)| is_since_18(one, value)) => 18,
             PeerRequest::Propose(_)
-            | PeerRequest::Read(_)
             | PeerRequest::Begin(_)
             | PeerRequest::Query { .. }
             | PeerRequest::Confirm
@@ -484,6 +481,16 @@ impl From<Failure> for GroupError {
 pub(crate) struct Envelope<A> {
     pub group: GroupId,
     pub ask: A,
+}
+
+/// See [`PeerRequest::since`].
+fn since_of_read(read: &Read) -> u32 {
+    match read {
+        Read::Session(_) => 20,
+        _ if read.is_watch() => 19,
+        Read::Pipeline { .. } | Read::Settings | Read::Captured { .. } => 18,
+        _ => 16,
+    }
 }
 
 #[cfg(test)]
