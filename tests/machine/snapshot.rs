@@ -3,7 +3,7 @@
 use quorate_base::Millis;
 use quorate_base::limits::{BULK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_SECTION_BYTES};
 use quorate_machine::{
-    Decision, Frozen, Machine, Moment, Read, ReadOutcome, Request, Response, Thaw, Ticket,
+    Decision, Frozen, Machine, Moment, Read, ReadOutcome, Request, Response, Rules, Thaw, Ticket,
 };
 
 use test_support::talk::*;
@@ -255,18 +255,29 @@ fn a_large_slot_is_split_into_several_sections() {
     assert_eq!(other.running_digest().ok(), talk.machine.running_digest().ok());
 }
 
-/// A reply table can be larger than any message between nodes.
+/// A reply table can be larger than any message between nodes. Under the rules of 0.3.0, it is one section.
 #[test]
 #[ignore = "extended suite"]
 fn a_reply_table_larger_than_any_message_can_be_restored() {
-    let mut talk = Talk::shard();
+    restore_a_large_reply_table(Rules::NEWEST);
+    restore_a_large_reply_table(Rules::RELEASE_0_3);
+}
+
+fn restore_a_large_reply_table(rules: Rules) {
+    let mut talk = Talk::under(SHARD, rules);
     let value = "x".repeat(BULK_BYTES_MAX);
     talk.run(&format!("SET big {value}"));
     for session in 1..=4 {
         talk.ask(run("GET big").numbered(session, 1));
     }
     let sections = sections_of(&talk.machine);
-    assert!(sections.iter().any(|section| section.len() > FRAME_BYTES_MAX));
+    let sizes: Vec<usize> = sections.iter().map(Vec::len).collect();
+    assert!(
+        sizes.iter().sum::<usize>() > BULK_BYTES_MAX + FRAME_BYTES_MAX,
+        "{sizes:?}"
+    );
+    let is_split = sizes.iter().all(|size| *size < FRAME_BYTES_MAX);
+    assert_eq!(is_split, rules >= Rules::LASTING_SESSIONS, "{sizes:?}");
     let other = thaw_sections(&sections);
     assert_eq!(other.digest().ok(), talk.machine.digest().ok());
 }
