@@ -28,7 +28,7 @@ use super::members::{Claims, Member};
 use super::read::{Read, ReadOutcome, Seen};
 use super::request::{Batch, Body, Decide, Decision, Refusal, Response, Stage, Staged, Ticket};
 use super::rules::Rules;
-use super::sessions::{Known, SessionReport, Sessions};
+use super::sessions::{NumberState, SessionReport, Sessions};
 use super::settings::StoredSettings;
 use super::users::{Users, UsersChange};
 use quorate_base::{AttemptId, Millis, Mutant, TxnId, mutant};
@@ -148,11 +148,11 @@ impl Coordinator {
     ) -> Response {
         let Some(txn) = id else { return change(self) };
         match self.outcomes.look_up(txn, below, self.time, self.rules) {
-            Known::Seen(Decision::Commit { .. }) => return Response::Done,
-            Known::Seen(Decision::Abort) => return Response::Refused(Refusal::Deadline),
-            Known::Finished => return Response::Refused(Refusal::Finished),
-            Known::Full => return Response::Refused(Refusal::Full),
-            Known::New => {}
+            NumberState::Seen(Decision::Commit { .. }) => return Response::Done,
+            NumberState::Seen(Decision::Abort) => return Response::Refused(Refusal::Deadline),
+            NumberState::Finished => return Response::Refused(Refusal::Finished),
+            NumberState::Full => return Response::Refused(Refusal::Full),
+            NumberState::New => {}
         }
         let response = change(self);
         let decision = match response {
@@ -254,10 +254,10 @@ impl Coordinator {
             _ => self.unstage(txn, &Decision::Abort),
         }
         match self.outcomes.look_up(txn, below, self.time, self.rules) {
-            Known::Seen(decision) => return Response::Decision(decision.clone()),
-            Known::Finished => return Response::Decision(Decision::Abort),
-            Known::Full => return Response::Refused(Refusal::Full),
-            Known::New => {}
+            NumberState::Seen(decision) => return Response::Decision(decision.clone()),
+            NumberState::Finished => return Response::Decision(Decision::Abort),
+            NumberState::Full => return Response::Refused(Refusal::Full),
+            NumberState::New => {}
         }
         if self.is_past(staged.deadline) || !self.are_new(&members) {
             return self.record(txn, Decision::Abort);
@@ -273,7 +273,7 @@ impl Coordinator {
         members.iter().all(|&Member { id, below, .. }| {
             let is_staged = self.claims.contains(id) || self.staged.contains_key(&id) || !seen.insert(id);
             let is_recorded = self.unretired.contains_key(&id)
-                || self.outcomes.look_up(id, below, self.time, self.rules) != Known::New;
+                || self.outcomes.look_up(id, below, self.time, self.rules) != NumberState::New;
             (!is_staged || mutant::is(Mutant::StagedMembersJoin))
                 && (!is_recorded || mutant::is(Mutant::RecordedMembersJoin))
         })
@@ -297,7 +297,7 @@ impl Coordinator {
             return;
         };
         for member in members.iter().filter(|_| !mutant::is(Mutant::MembersUnrecorded)) {
-            if self.outcomes.look_up(member.id, 0, self.time, self.rules) != Known::Finished {
+            if self.outcomes.look_up(member.id, 0, self.time, self.rules) != NumberState::Finished {
                 let own = Decision::Commit {
                     attempt: *attempt,
                     participants: member.replies(participants),
@@ -330,7 +330,7 @@ impl Coordinator {
             if !commits && !covers(refused, staged, self.rules) {
                 return Response::Staged(staged.clone());
             }
-            let finished = matches!(known, Known::Finished);
+            let finished = matches!(known, NumberState::Finished);
             let decision = if commits { decision } else { Decision::Abort };
             if !finished {
                 self.outcomes.record(txn, decision.clone());
@@ -374,10 +374,10 @@ impl Coordinator {
             return Response::Refused(Refusal::Finished);
         }
         match self.outcomes.look_up(txn, 0, self.time, self.rules) {
-            Known::Seen(decision) => Response::Decision(decision.clone()),
-            Known::Finished => Response::Refused(Refusal::Finished),
-            Known::Full => Response::Refused(Refusal::Full),
-            Known::New => self.record(txn, Decision::Abort),
+            NumberState::Seen(decision) => Response::Decision(decision.clone()),
+            NumberState::Finished => Response::Refused(Refusal::Finished),
+            NumberState::Full => Response::Refused(Refusal::Full),
+            NumberState::New => self.record(txn, Decision::Abort),
         }
     }
 
@@ -445,18 +445,22 @@ fn staged_attempt(staged: &BTreeMap<TxnId, Staged>, txn: TxnId) -> Option<&Stage
 }
 
 /// The answer to a decision about a transaction that isn't staged. `None`: the decision has to be recorded first.
-fn unrecorded(known: &Known<'_, Decision>, decision: &Decision, acknowledged: bool) -> Option<Response> {
-    if mutant::is(Mutant::DecidedTwice) && matches!(known, Known::Seen(_)) {
+fn unrecorded(
+    known: &NumberState<'_, Decision>,
+    decision: &Decision,
+    acknowledged: bool,
+) -> Option<Response> {
+    if mutant::is(Mutant::DecidedTwice) && matches!(known, NumberState::Seen(_)) {
         return None;
     }
     match known {
-        Known::Seen(first) => Some(Response::Decision((*first).clone())),
+        NumberState::Seen(first) => Some(Response::Decision((*first).clone())),
         // The participants have committed it, but it isn't staged: another leader has recorded it, and the session has moved on.
         _ if acknowledged => Some(Response::Decision(decision.clone())),
         // The answer is final: a later commit with a finished number is answered in the same way.
-        Known::Finished => Some(Response::Decision(Decision::Abort)),
-        Known::Full => Some(Response::Refused(Refusal::Full)),
-        Known::New => None,
+        NumberState::Finished => Some(Response::Decision(Decision::Abort)),
+        NumberState::Full => Some(Response::Refused(Refusal::Full)),
+        NumberState::New => None,
     }
 }
 

@@ -58,7 +58,7 @@ use super::keyspace::tally::Tally;
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
 use super::rules::Rules;
-use super::sessions::Known;
+use super::sessions::NumberState;
 use super::slots::SlotState;
 use super::writes::Writes;
 use quorate_base::bounds::PARKED_MAX;
@@ -352,17 +352,17 @@ impl Shard {
         let Some(id) = request.id else { return false };
         let (now, rules) = (self.head.time, self.keyspace.rules);
         let response = match self.head.sessions.look_up(id, request.below, now, rules) {
-            Known::New => return false,
-            Known::Seen(Answered::Done(response)) => Response::clone(response),
-            Known::Seen(&Answered::Parked(first)) => {
+            NumberState::New => return false,
+            NumberState::Seen(Answered::Done(response)) => Response::clone(response),
+            NumberState::Seen(&Answered::Parked(first)) => {
                 self.head.parked.join(first, ticket);
                 if matches!(request.body, Body::Withdraw) && self.keyspace.rules >= Rules::PARKED_WITHDRAWN {
                     self.end_wait(first, applying);
                 }
                 return true;
             }
-            Known::Finished => Response::Refused(Refusal::Finished),
-            Known::Full => Response::Refused(Refusal::Full),
+            NumberState::Finished => Response::Refused(Refusal::Finished),
+            NumberState::Full => Response::Refused(Refusal::Full),
         };
         applying.out.push((ticket, response));
         true

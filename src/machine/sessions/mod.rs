@@ -112,9 +112,9 @@ pub(crate) struct Sessions<T: Record> {
     history: History,
 }
 
-/// What the table knows of a request.
+/// What the table knows of a request's number.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Known<'a, T> {
+pub(crate) enum NumberState<'a, T> {
     /// The request was not executed.
     New,
     /// The request was executed, with this reply.
@@ -138,7 +138,13 @@ impl<T: Record> Default for Sessions<T> {
 
 impl<T: Record> Sessions<T> {
     /// Looks a request up. Also creates or updates its session, with the watermark `below`.
-    pub(crate) fn look_up(&mut self, id: RequestId, below: u64, now: Millis, rules: Rules) -> Known<'_, T> {
+    pub(crate) fn look_up(
+        &mut self,
+        id: RequestId,
+        below: u64,
+        now: Millis,
+        rules: Rules,
+    ) -> NumberState<'_, T> {
         let is_released = !lasts_under(rules);
         if is_released {
             self.make_room_as_released(now);
@@ -161,14 +167,14 @@ impl<T: Record> Sessions<T> {
         }
         self.bytes -= session.finish(id.session, below);
         if let Some(reply) = session.replies.get(id.seq) {
-            return Known::Seen(reply);
+            return NumberState::Seen(reply);
         }
         if session.has_finished(id.seq) {
-            Known::Finished
+            NumberState::Finished
         } else if SESSION_REPLIES_MAX.is_reached(session.replies.len()) {
-            Known::Full
+            NumberState::Full
         } else {
-            Known::New
+            NumberState::New
         }
     }
 

@@ -3,7 +3,7 @@
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-use super::{Forgotten, Known, Record, Session, Sessions, Stage, lasts_under};
+use super::{Forgotten, NumberState, Record, Session, Sessions, Stage, lasts_under};
 use crate::Rules;
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
 use quorate_base::{Millis, Mutant, RequestId, SessionId, gateway_of, mutant};
@@ -184,7 +184,7 @@ impl<T: Record> Sessions<T> {
         below: u64,
         now: Millis,
         rules: Rules,
-    ) -> Known<'_, T> {
+    ) -> NumberState<'_, T> {
         let known = self.sessions.get(&id.session).filter(|_| lasts_under(rules));
         self.look_up(id, below, known.map_or(now, |session| session.touched), rules)
     }

@@ -7,7 +7,7 @@ use super::script_time::end_of;
 use super::{Answered, Applying, Intent, Shard};
 use crate::keyspace::object::VERSIONS;
 use crate::request::{Body, Condition, Request, Response};
-use crate::sessions::Known;
+use crate::sessions::NumberState;
 use crate::slots::{Arrival, Arriving, Closed, Released, SlotSet, SlotState, SlotStep};
 use crate::{Command, Scope, Touches};
 use quorate_base::limits::CLOSED_MS_MAX;
@@ -292,9 +292,9 @@ impl Shard {
         let is_reply = |response: &Response| matches!(response, Response::Replies(_));
         let (now, rules) = (self.head.time, self.keyspace.rules);
         let is_news = match self.head.sessions.look_up_imported(id, below, now, rules) {
-            Known::New | Known::Full => true,
-            Known::Seen(Answered::Done(known)) => is_reply(&response) && !is_reply(known),
-            Known::Seen(Answered::Parked(_)) | Known::Finished => false,
+            NumberState::New | NumberState::Full => true,
+            NumberState::Seen(Answered::Done(known)) => is_reply(&response) && !is_reply(known),
+            NumberState::Seen(Answered::Parked(_)) | NumberState::Finished => false,
         };
         if is_news {
             self.record(id, response);
