@@ -126,6 +126,10 @@ bounds! {
     STALLED_CALLS_BYTES_MAX = 32 << 20, tiny 16 << 10..=64 << 10, by Test("waiting_calls_are_limited_only_during_a_stall");
     /// Nodes that have joined later, of which a starting node without a map takes note. It ignores further ones.
     CALLERS_MAX = 100, tiny 5..=8, by Test("a_starting_node_takes_note_of_a_limited_number_of_callers");
+    /// Addresses of present and former members that a node remembers, as evidence in its claims. The oldest are forgotten first.
+    MEMBER_ADDRESSES_MAX = 512, tiny 8..=16, by Test("the_addresses_of_the_newest_members_are_remembered");
+    /// Nodes that an empty node asks because they have claimed it. A new one replaces the oldest, which may be gone.
+    CLAIMANTS_MAX = 8, tiny 1..=2, by Test("a_waiting_node_asks_the_last_claimants");
     /// How many refills of a peer are remembered.
     REFILLS_KEPT = 16, tiny 2..=4, by Test("the_oldest_refills_are_forgotten_but_not_that_there_were_some");
     /// Operators' calls about the entry of a halted replica that wait for a node.

@@ -42,7 +42,6 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("gateway/session/login.rs", "STRANGERS_BYTES_MAX"),
     ("gateway/session/replica.rs", "HOST_BYTES_MAX"),
     ("raft/links/affiliation.rs", "NODES_MAX"),
-    ("cluster/joining/claims.rs", "ADDRESSES_MAX"),
     ("raft/links/greeting.rs", "HELLO_BYTES_MAX"),
     ("raft/links/network.rs", "HEADER_BYTES_MAX"),
     ("raft/links/newcomers.rs", "REQUEST_BYTES_MAX ANSWER_BYTES_MAX"),
@@ -67,7 +66,6 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("txn/scheduler/mod.rs", "READS_OF_ALL_MAX"),
     // How often one thing is tried or waited for.
     ("base/backoff.rs", "SKIPPED_MAX"),
-    ("cluster/joining/claims.rs", "CLAIMANTS_MAX"),
     ("cluster/health/mod.rs", "MISSES_MAX"),
     ("cluster/rpc/search.rs", "HINTS_MAX"),
     ("cluster/start/mod.rs", "RULES_WAITS_MAX"),

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::newcomer::CALL_EVERY;
 use super::remembered::{keep_addresses, last_addresses, with_store};
 use crate::rpc::router::Router;
+use quorate_base::bounds::{CLAIMANTS_MAX, MEMBER_ADDRESSES_MAX};
 use quorate_base::{Mutant, NodeId, codec, mutant};
 use quorate_config::{Config, NodeSection};
 use quorate_host::{Network, look_up};
@@ -35,10 +36,6 @@ use quorate_storage::Store;
 const MARK: u8 = 2;
 /// A joined node waits for a claim, so it gets only one in so many rounds. The first node doesn't wait for long.
 const ROUNDS_FOR_JOINED: u64 = 5;
-/// How many addresses of present and former members a node remembers.
-const ADDRESSES_MAX: usize = 512;
-/// How many connections a waiting node reads at a time, and how many senders it remembers.
-const CLAIMANTS_MAX: usize = 8;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Claim {
@@ -179,7 +176,7 @@ impl<'a> Claimants<'a> {
                         self.note(claim);
                     }
                 }
-                accepted = listener.accept(), if calls.len() < CLAIMANTS_MAX => calls.push(hear_newcomer(accepted?.0)),
+                accepted = listener.accept(), if calls.len() < CLAIMANTS_MAX.normal() => calls.push(hear_newcomer(accepted?.0)),
             }
         }
     }
@@ -189,8 +186,10 @@ impl<'a> Claimants<'a> {
         if claim.address.eq_ignore_ascii_case(&self.me.peer_address())
             && claim.is_for_joining(self.token, self.seeds)
             && !senders.contains(&claim.sender)
-            && senders.len() < CLAIMANTS_MAX
         {
+            if CLAIMANTS_MAX.is_reached(senders.len()) {
+                senders.remove(0);
+            }
             senders.push(claim.sender);
         }
     }
@@ -263,16 +262,9 @@ impl Claiming {
 
     /// Keeps the members' addresses, since the map forgets those of removed nodes, and any of them may be the seed of a joined one.
     fn remember(&self, map: &ClusterMap, addresses: &mut Vec<u64>) {
-        let all = map.nodes.values().map(|member| address_hash(&member.peer));
-        let new: Vec<u64> = all
-            .take(ADDRESSES_MAX)
-            .filter(|hash| !addresses.contains(hash))
-            .collect();
-        if new.is_empty() || map.nodes.values().all(|member| member.nonce == 0) {
+        if !add_members(addresses, map) {
             return;
         }
-        addresses.extend(new);
-        addresses.drain(..addresses.len().saturating_sub(ADDRESSES_MAX));
         let (store, addresses) = (self.store.clone(), addresses.clone());
         // A stalled disk must not hold up the claims.
         quorate_host::spawn(async move {
@@ -283,12 +275,32 @@ impl Claiming {
     }
 }
 
+/// Adds the addresses of the members, once a node has joined. Returns whether any is new.
+fn add_members(addresses: &mut Vec<u64>, map: &ClusterMap) -> bool {
+    let all = map.nodes.values().map(|member| address_hash(&member.peer));
+    let new: Vec<u64> = all
+        .take(MEMBER_ADDRESSES_MAX.get())
+        .filter(|hash| !addresses.contains(hash))
+        .collect();
+    if new.is_empty() || map.nodes.values().all(|member| member.nonce == 0) {
+        return false;
+    }
+    addresses.extend(new);
+    if MEMBER_ADDRESSES_MAX.is_exceeded(addresses.len()) {
+        addresses.drain(..addresses.len() - MEMBER_ADDRESSES_MAX.get());
+    }
+    true
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::joining::remembered::tests::own;
     use quorate_machine::map::Member;
 
     const OF_WIRE_19: &[u8] = b"\x02\x07\x01L\x03a:1\x03b:1";
+    /// What wire version 20 appends, with the token `t`.
+    const EVIDENCE: &[u8] = b"\x04\x02\x01t\0\0\x01\x09";
 
     #[test]
     fn only_a_node_that_has_always_been_alone_at_the_claimed_address_gives_way() {
@@ -319,12 +331,54 @@ mod tests {
 
     #[test]
     fn a_joining_node_follows_a_claim_with_its_token_or_else_its_seed() {
-        let bytes = [OF_WIRE_19, b"\x04\x02\x01t\0\0\x01\x09"].concat();
+        let bytes = [OF_WIRE_19, EVIDENCE].concat();
         let mut claim = Claim::decode(&bytes).expect("the bytes of wire version 20");
         assert_eq!(claim.encode(), Some(bytes));
         let seeds = ["gone:1".to_owned()];
         assert!(claim.is_for_joining("t", &seeds) && !claim.is_for_joining("", &seeds));
         claim.evidence.as_mut().expect("it has some").addresses = vec![address_hash("gone:1")];
         assert!(claim.is_for_joining("", &seeds) && !claim.is_for_joining("u", &seeds));
+    }
+
+    #[test]
+    fn a_waiting_node_asks_the_last_claimants() {
+        let (me, seeds) = (own().section, ["gone:1".to_owned()]);
+        let claimants = Claimants::new(&me, "t", &seeds);
+        let claim = Claim::decode(&[OF_WIRE_19, EVIDENCE].concat()).expect("the bytes of wire version 20");
+        let senders: Vec<String> = (0..=CLAIMANTS_MAX.get()).map(|n| format!("member:{n}")).collect();
+        for sender in &senders {
+            claimants.note(Claim {
+                address: me.peer_address(),
+                sender: sender.clone(),
+                ..claim.clone()
+            });
+        }
+        claimants.note(claim);
+        assert_eq!(claimants.and_seeds(), [&senders[1..], &seeds].concat());
+        CLAIMANTS_MAX.assert_reached();
+    }
+
+    #[test]
+    fn the_addresses_of_the_newest_members_are_remembered() {
+        let (mut addresses, most) = (Vec::new(), MEMBER_ADDRESSES_MAX.get_u64());
+        let address = |node| format!("member:{node}");
+        for node in 0..=most {
+            let member = Member {
+                peer: address(node),
+                nonce: 7,
+                ..Member::default()
+            };
+            let map = ClusterMap {
+                nodes: [(node, member)].into(),
+                ..ClusterMap::default()
+            };
+            assert!(add_members(&mut addresses, &map) && !add_members(&mut addresses, &map));
+        }
+        assert!(
+            addresses
+                .into_iter()
+                .eq((1..=most).map(|node| address_hash(&address(node))))
+        );
+        MEMBER_ADDRESSES_MAX.assert_reached();
     }
 }
