@@ -246,6 +246,38 @@ fn clients_id(session: u128) -> RequestId {
     RequestId { session, seq: 5 }
 }
 
+/// The id of a plain client's write tells the next numbers of its gateway.
+#[test]
+fn nobody_aborts_the_numbers_that_a_gateway_has_yet_to_use() {
+    let mut nodes = Nodes::start(|text| text.replace("# request_ms = 10000", "request_ms = 5000"));
+    let (mut writer, mut other) = (nodes.client(1), nodes.client(2));
+    let said = |client: &mut Client, request: &[&str]| client.call(request).expect("the node is up");
+    let mut signal_others = |signal| [2, 3].into_iter().for_each(|node| nodes.signal(node, signal));
+    let used: RequestId = eventually("an outcome is unknown", 4 * READY, || {
+        signal_others("STOP");
+        let reply = said(&mut writer, &["SET", "{k}:lost", "1"]);
+        signal_others("CONT");
+        let Reply::Error(why) = reply else { return None };
+        why.strip_prefix("UNKNOWN ")?.split(' ').next()?.parse().ok()
+    });
+    assert_ne!(
+        word(&mut other, &["WAIT", &used.to_string(), "20000"]),
+        "unknown-yet"
+    );
+    for count in 1..=3 {
+        let next = RequestId {
+            seq: used.seq + count,
+            ..used
+        }
+        .to_string();
+        for question in ["STATUS", "RESOLVE"] {
+            assert_eq!(word(&mut other, &[question, &next, "RECENT"]), "unknown-yet");
+        }
+        assert_eq!(said(&mut writer, &["INCR", "k"]), Reply::Int(count.cast_signed()));
+        assert_eq!(word(&mut other, &["STATUS", &next]), "committed");
+    }
+}
+
 #[test]
 fn asking_for_the_status_of_an_unused_id_aborts_it_for_good() {
     let nodes = scattered();

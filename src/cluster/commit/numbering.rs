@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::bounds::SESSION_NUMBERS_MAX;
-use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_session};
+use quorate_base::{GroupId, NodeId, RequestId, SessionId, gateway_of, gateway_session};
 use quorate_host::{Stripes, random_u64};
 
 /// How long the outcome of a request can be looked up by its id after the client got `UNKNOWN`.
@@ -80,6 +80,16 @@ impl Numbering {
             group,
             numbering: self.clone(),
         }
+    }
+
+    /// Whether a later request will get this number.
+    #[must_use]
+    pub(crate) fn is_ahead(&self, id: RequestId) -> bool {
+        gateway_of(id.session).is_some_and(|(_, group)| {
+            let sessions = self.sessions.of(group.number());
+            let session = sessions.get(&group);
+            session.is_some_and(|session| session.id == id.session && id.seq >= session.next())
+        })
     }
 }
 

@@ -135,6 +135,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
         Arc::clone(&planner),
         Arc::clone(&time),
         Arc::clone(&settler),
+        state.numbering.clone(),
     ));
     let records = Arc::new(Records {
         router: router.clone(),

@@ -107,6 +107,7 @@ impl NodeState {
             PeerRequest::HostMaster(host, offer) => {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }
+            PeerRequest::IsNumberAhead(id) => PeerReply::IsNumberAhead(self.numbering.is_ahead(*id)),
             PeerRequest::SharedSettings => PeerReply::SharedSettings(self.shared_settings.clone()),
             PeerRequest::Capacity => PeerReply::Capacity(self.capacity(router), Rules::newest()),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),

@@ -14,6 +14,7 @@ use super::Node;
 use crate::blocking::blocked_clients::BlockedClients;
 use crate::blocking::contention::Contention;
 use crate::commit::drivers::Drivers;
+use crate::commit::numbering::Numbering;
 use crate::copies::Copies;
 use crate::execute::batches::forward::Forwarder;
 use crate::health::Health;
@@ -64,6 +65,8 @@ pub(crate) struct NodeState {
     pub contention: Arc<Contention>,
     /// Runs the jobs of other gateways. Set when the node has started. Weak, because it holds the router, which holds this state.
     pub forwarder: Arc<OnceLock<Weak<Forwarder>>>,
+    /// The numbers that this node gives to writes.
+    pub numbering: Numbering,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
     /// The masters that clients of Sentinel were given.
@@ -137,6 +140,7 @@ impl NodeState {
             blocked_clients: BlockedClients::new(clock),
             contention: Arc::default(),
             forwarder: Arc::default(),
+            numbering: Numbering::new(me),
             local_settings: LocalSettings {
                 settings: settings.clone(),
                 memory: memory.clone(),

@@ -25,7 +25,7 @@ use super::payloads::{TrackReply, TrackRequest};
 use super::visits::{Visit, Visited};
 use crate::health::Vitals;
 use crate::settings::Setting;
-use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
 use quorate_config::SharedSettings;
 use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
@@ -187,6 +187,8 @@ pub enum PeerRequest {
     SharedSettings,
     /// Any node: its threads and memory.
     Capacity,
+    /// Any node: whether it has yet to give this number to a request.
+    IsNumberAhead(RequestId),
 }
 
 /// Whether a setting or its value came with wire version 18.
@@ -241,6 +243,7 @@ impl PeerRequest {
     pub fn since(&self) -> u32 {
         match self {
             PeerRequest::Read(read) => since_of_read(read),
+            PeerRequest::IsNumberAhead(_) => 20,
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)
             | PeerRequest::Entry(_)
@@ -401,6 +404,7 @@ pub enum PeerReply {
     SharedSettings(Option<Arc<SharedSettings>>),
     /// `None`: it is starting or catching up. With the newest rules that it knows.
     Capacity(Option<Capacity>, Rules),
+    IsNumberAhead(bool),
 }
 
 impl PeerReply {
@@ -551,6 +555,10 @@ mod tests {
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
             (PeerRequest::SharedSettings, &[1, 3, 52]),
             (PeerRequest::Capacity, &[1, 3, 53]),
+            (
+                PeerRequest::IsNumberAhead(RequestId { session: 7, seq: 9 }),
+                &[1, 3, 54, 7, 9],
+            ),
             (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
             (
                 PeerRequest::HostMaster("h".into(), Some(2)),

@@ -13,6 +13,9 @@
 //!
 //! Settling an id aborts it if no group knows it. That is allowed only for the owner or an administrator, and only if no group may have
 //! forgotten the id. Otherwise the groups' records are merely read, and the outcome stays unknown if there are none.
+//!
+//! A gateway's session carries the writes of all users, so any of them may settle its ids. But nobody may settle a number that the gateway
+//! has yet to use, since that would fail a later write.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +26,8 @@ use tokio::time::{Instant, sleep_until};
 
 use super::outcome::{Known, LOOK, OutcomeLookup};
 use super::sessions::ClientSessions;
-use quorate_base::{Error, RequestId, Result, SessionId, gateway_of};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use quorate_base::{Error, GroupId, NodeId, RequestId, Result, SessionId, gateway_of};
 use quorate_machine::{SessionOwner, SessionReport};
 
 /// Pause before the groups are asked again.
@@ -126,13 +130,36 @@ impl Questions {
                 Err(error) => silence = Some(error),
             }
         }
-        let is_gateways = gateway_of(id.session).is_some_and(|(node, _)| self.lookup.planner.has_had(node));
-        let mut candidates = choose(id, is_gateways, asker, &all);
+        let gateway = gateway_of(id.session).filter(|(node, _)| self.lookup.planner.has_had(*node));
+        if let Some((node, group)) = gateway
+            && !all.is_used
+            && self.is_ahead(id, node, group).await
+        {
+            return (
+                vec![Candidate {
+                    id,
+                    may_settle: false,
+                }],
+                silence,
+            );
+        }
+        let mut candidates = choose(id, gateway.is_some(), asker, &all);
         for candidate in &mut candidates {
             candidate.may_settle =
                 silence.is_none() && (candidate.may_settle || self.is_used(candidate.id).await);
         }
         (candidates, silence)
+    }
+
+    /// Whether the gateway says that it has yet to use the number. The ids of one that doesn't answer have to be settled without it.
+    async fn is_ahead(&self, id: RequestId, gateway: NodeId, group: GroupId) -> bool {
+        let (request, limit) = (PeerRequest::IsNumberAhead(id), Instant::now() + LOOK);
+        let reply = self
+            .lookup
+            .router
+            .ask_member(gateway, group, &request, limit)
+            .await;
+        matches!(reply, Some(PeerReply::IsNumberAhead(true)))
     }
 
     /// Whether a group knows the request. Then settling it only waits for its outcome.

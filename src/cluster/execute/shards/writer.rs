@@ -75,9 +75,10 @@ impl Writer {
         planner: Arc<Planner>,
         time: Arc<ClusterTime>,
         settler: Arc<Settler>,
+        numbering: Numbering,
     ) -> Writer {
         Writer {
-            numbering: Numbering::new(router.me()),
+            numbering,
             outcomes: Outcomes::default(),
             open_sessions: OpenSessions::default(),
             router,
