@@ -8,8 +8,8 @@
 //! recorded that way must be found if it is repeated just after the upgrade has become final. So for [`INHERITED_MS`] a gateway asks all
 //! groups whether they know a number, and treats it as before if one does.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -47,8 +47,31 @@ pub struct ClientSessions {
     memory: Memory,
     /// When the sessions' memory was last measured, and the budget if they have exceeded it.
     measured: Mutex<Option<(Instant, Option<u64>)>>,
-    /// Set once no number from before the upgrade can be repeated any more.
-    is_past_upgrade: AtomicBool,
+    upgrade: Upgrade,
+}
+
+/// Tells when no number from before the upgrade can be repeated any more. It is asked only once the upgrade is final.
+#[derive(Default)]
+struct Upgrade {
+    is_past: AtomicBool,
+    first_asked: OnceLock<Instant>,
+}
+
+impl Upgrade {
+    /// `replicas` tells for each replica here whether it was upgraded within [`INHERITED_MS`]. A node without any goes by its own clock.
+    fn is_past(&self, replicas: impl FnOnce() -> Vec<bool>) -> bool {
+        if self.is_past.load(Ordering::Relaxed) {
+            return true;
+        }
+        let (are_fresh, first_asked) = (replicas(), self.first_asked.get_or_init(Instant::now));
+        let is_past = if are_fresh.is_empty() {
+            first_asked.elapsed() >= Duration::from_millis(INHERITED_MS)
+        } else {
+            !are_fresh.contains(&true)
+        };
+        self.is_past.fetch_or(is_past, Ordering::Relaxed);
+        is_past
+    }
 }
 
 /// A session that this node may end.
@@ -80,7 +103,7 @@ impl ClientSessions {
             writer,
             memory,
             measured: Mutex::default(),
-            is_past_upgrade: AtomicBool::new(false),
+            upgrade: Upgrade::default(),
         }
     }
 
@@ -150,17 +173,15 @@ impl ClientSessions {
     /// # Errors
     /// A group doesn't answer.
     pub async fn is_inherited(&self, id: RequestId) -> Result<bool> {
-        if self.is_past_upgrade.load(Ordering::Relaxed) {
-            return Ok(false);
-        }
         let is_fresh = |group: &Group| {
             let (rules, figures) = group.peek(|machine| (machine.rules(), machine.session_figures()));
             rules < Rules::LASTING_SESSIONS
                 || figures.upgraded.is_some_and(|at| group.now() < at + INHERITED_MS)
         };
-        let groups = self.groups.all();
-        if !groups.is_empty() && !groups.iter().any(is_fresh) {
-            self.is_past_upgrade.store(true, Ordering::Relaxed);
+        if self
+            .upgrade
+            .is_past(|| self.groups.all().iter().map(is_fresh).collect())
+        {
             return Ok(false);
         }
         let deadline = Instant::now() + self.planner.request_timeout();
@@ -224,5 +245,20 @@ impl ClientSessions {
                 }
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_without_replicas_stops_asking_for_inherited_numbers_too() {
+        let (with, without) = (Upgrade::default(), Upgrade::default());
+        assert!(!with.is_past(|| vec![false, true]) && !without.is_past(Vec::new));
+        assert!(with.is_past(|| vec![false, false]));
+        assert!(with.is_past(|| vec![true]), "a new replica begins with old rules");
+        tokio::time::advance(Duration::from_millis(INHERITED_MS)).await;
+        assert!(without.is_past(Vec::new));
     }
 }
