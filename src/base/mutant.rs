@@ -253,6 +253,10 @@ with_faults_of_transactions! {
     // ── Restores
     /// A replay takes a group whose archive has ended for an idle one.
     EndedArchiveTrusted "ended-archive-trusted" "P16" Restores;
+    /// A replay takes any entry after its moment as proof that a shard lacks no prepare.
+    LaterEntriesTrusted "later-entries-trusted" "P16" Restores;
+    /// A replay misses the part of a commit that a shard has had, and has forgotten after its deadline.
+    ForgottenPartMissed "forgotten-part-missed" "P16" Restores;
     /// After `quorate recover`, slots go where the cluster map has them, and not where their keys are.
     RepairTrustsMap "repair-trusts-map" "P2" Repairs;
 
@@ -269,6 +273,10 @@ with_faults_of_transactions! {
     FeedIgnoresMoves "feed-ignores-moves" "P17" Feeds;
     /// The merger adds a mark after any survey.
     FeedMarksAnyState "feed-marks-any-state" "P17" Feeds;
+    /// A message for Redis replicas is merged without waiting for earlier writes on other shards.
+    MessagesOvertakeWrites "messages-overtake-writes" "P17" Feeds;
+    /// The messages of a commit are delivered again if a node has forgotten that commit.
+    ForgottenCommitsDelivered "forgotten-commits-delivered" "P26" Deliveries;
     /// Those who wait for a key or cache it don't hear of the writes of a long entry.
     ForkHidesWrites "fork-hides-writes" "P20" Costs;
     /// A command may add any amount of memory.

@@ -472,7 +472,7 @@ fn covers(refused: Option<AttemptId>, staged: &Staged, rules: Rules) -> bool {
     }
     let attempt = staged.attempt;
     let is_earlier = |number| {
-        if rules < Rules::WRAPPING_ATTEMPTS {
+        if rules < Rules::WRAPPING_ATTEMPTS || mutant::is(Mutant::WrapIgnored) {
             return number < attempt.number;
         }
         AttemptId::precedes(number, attempt.number)

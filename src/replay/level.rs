@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::SKEW_MS;
 use super::line::{Event, Line};
-use crate::base::{AttemptId, GroupId, Millis, date};
+use crate::base::{AttemptId, GroupId, Millis, Mutant, date, mutant};
 use crate::machine::{
     Batch, Body, Holdings, Origin, Released, Request, Response, Shard, SlotRepair, SlotSet, SlotStep,
 };
@@ -118,16 +118,16 @@ impl Known {
             // A shard refuses prepares after their deadline, so any part that it has in the commit is in the entries that it has applied. It
             // may have forgotten that by now: another group can log the commit much later, after an outage or a jump of the clocks.
             let time = line.machine.time().max(line.reach().saturating_sub(SKEW_MS));
-            if self
+            let is_past = self
                 .deadlines
                 .get(attempt)
-                .is_some_and(|deadline| time > *deadline)
-            {
+                .is_some_and(|deadline| time > *deadline);
+            if is_past && !mutant::is(Mutant::ForgottenPartMissed) {
                 return false;
             }
             // If the shard has gone on for longer, or if it was replayed only from a later state on, it has had its part, and may have
             // forgotten it. Entries after the moment prove nothing by themselves: by a clock that is ahead, a lost prepare is later still.
-            let may_lack = !line.is_complete()
+            let may_lack = !line.has_gone_on()
                 && line.reach() <= at + SKEW_MS / 2
                 && line.begun.is_none_or(|begun| begun <= at);
             let has_ended = self

@@ -87,6 +87,11 @@ impl Line {
         self.is_complete
     }
 
+    /// Whether the log is known for so long after the moment that no prepare of an earlier commit can follow.
+    pub(crate) fn has_gone_on(&self) -> bool {
+        self.is_complete || mutant::is(Mutant::LaterEntriesTrusted) && !self.ahead.is_empty()
+    }
+
     /// The index of the next entry to take.
     fn wanted(&self) -> u64 {
         self.next + self.ahead.len() as u64

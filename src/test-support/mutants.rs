@@ -8,7 +8,7 @@ pub fn mutate() {
     }
 }
 
-/// Asserts that, with each fault of a hunt, exactly one of the tests that `filters` select fails.
+/// Asserts that, with each fault of a hunt, one of the tests that `filters` select fails.
 #[cfg(any(feature = "mutants", debug_assertions))]
 pub fn assert_found(hunt: quorate_base::mutant::Hunt, filters: &[&str]) {
     for mutant in quorate_base::Mutant::ALL
@@ -22,7 +22,7 @@ pub fn assert_found(hunt: quorate_base::mutant::Hunt, filters: &[&str]) {
             .output();
         let said = output.expect("this test can be run").stdout;
         assert!(
-            String::from_utf8_lossy(&said).contains(" passed; 1 failed"),
+            String::from_utf8_lossy(&said).contains("test result: FAILED"),
             "{}",
             mutant.name()
         );

@@ -354,6 +354,7 @@ fn logs_that_end_at_different_entries_never_give_half_a_transaction() {
 /// first logs the commit.
 #[test]
 fn a_commit_that_is_logged_long_after_its_other_parts_is_whole() {
+    mutate();
     let mut world = World::new(CLOCKS[0]);
     let (this, deadline) = (attempt(1, 1), BEGIN + 5000);
     let commit = || {
@@ -389,6 +390,7 @@ fn a_commit_that_is_logged_long_after_its_other_parts_is_whole() {
 /// The clock of the shard that lacks its part is ahead, so even the moment at which its log ends has the commit on the other shard.
 #[test]
 fn the_latest_moment_is_before_a_transaction_that_is_cut_in_two() {
+    mutate();
     for ahead in [0, 12, 900, 9000] {
         let mut world = World::new([0, 0, ahead, 0]);
         world.now += 30_000;
@@ -500,6 +502,10 @@ fn slots_on_their_way_are_on_one_shard_at_any_moment() {
 fn each_mutant_of_restores_is_found() {
     test_support::mutants::assert_found(
         quorate::base::mutant::Hunt::Restores,
-        &["past::an_archive_that_ends"],
+        &[
+            "past::an_archive_that_ends",
+            "past::a_commit_that_is_logged",
+            "past::the_latest_moment",
+        ],
     );
 }

@@ -181,6 +181,7 @@ fn users_are_changed_once_and_kept_in_snapshots() {
 /// The bug: after 2^32 attempts in one term, the refusal of an attempt also counted for the next one, which may have been committed.
 #[test]
 fn a_refusal_does_not_cover_a_later_attempt_whose_number_has_wrapped() {
+    test_support::mutants::mutate();
     let stage = |number, refused: Option<u32>| {
         let staged = Staged {
             attempt: attempt(1, number),
@@ -197,4 +198,13 @@ fn a_refusal_does_not_cover_a_later_attempt_whose_number_has_wrapped() {
         talk.ask(stage(u32::MAX, Some(u32::MAX - 1)));
         assert_eq!(log(&talk).staged()[&txn(1)].attempt.number, staying, "{rules:?}");
     }
+}
+
+#[cfg(any(feature = "mutants", debug_assertions))]
+#[test]
+fn the_mutant_of_attempt_numbers_is_found() {
+    test_support::mutants::assert_found(
+        quorate_base::mutant::Hunt::Attempts,
+        &["coordinator::a_refusal_does_not"],
+    );
 }

@@ -55,7 +55,11 @@ fn words_of(changes: &[Json]) -> impl Iterator<Item = &str> {
 #[test]
 #[ignore = "extended suite"]
 fn each_mutant_of_feeds_is_found() {
-    let tests = ["feeds::a_consumer_rebuilds", "feeds::examples::a_feed_has_only"];
+    let tests = [
+        "feeds::a_consumer_rebuilds",
+        "feeds::examples::a_feed_has_only",
+        "feeds::messages::a_message_comes",
+    ];
     test_support::mutants::assert_found(quorate_base::mutant::Hunt::Feeds, &tests);
 }
 

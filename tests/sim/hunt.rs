@@ -85,6 +85,7 @@ fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
         Hunt::Sick => &crate::OF_SICKNESS,
         Hunt::Steps => &crate::OF_STEPS,
         Hunt::Closes => &crate::OF_CLOSES,
+        Hunt::Deliveries => &crate::OF_REPUBLISHED,
         Hunt::Swarm => &crate::SWARM,
         Hunt::Skewed => &crate::OF_SKEW,
         Hunt::Abandoned => &crate::OF_ABANDONED,
@@ -220,6 +221,7 @@ fn the_simulation_finds_the_faults_of_pipelines() {
 fn the_simulation_finds_the_faults_of_resumable_connections() {
     for (mutant, failure) in [
         (Mutant::FirstStepWrites, "not exactly once: a late copy"),
+        (Mutant::UnansweredWritesIgnored, "not exactly once: a late copy"),
         (Mutant::StepsUnnumbered, "not exactly once"),
         (Mutant::LostWatchForgotten, "EXEC has run"),
         (Mutant::BlockingCopyWaits, "not exactly once: a pop"),
@@ -257,6 +259,7 @@ fn the_simulation_finds_messages_that_are_late_or_lost() {
         (Mutant::AnswersOvertakeMessages, "a message is out of order"),
         (Mutant::UnlockedBeforeMessages, "a message is out of order"),
         (Mutant::SubscriptionUnannounced, "a message is lost"),
+        (Mutant::ForgottenCommitsDelivered, "a message comes twice"),
     ] {
         let found = hunt(mutant, 12);
         println!("{}: {found:?}", mutant.name());

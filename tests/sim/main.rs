@@ -185,6 +185,11 @@ const OF_UNPUBLISHED: Runs = Runs {
     seeds: 3,
     draw: Profile::draw_unpublished,
 };
+const OF_REPUBLISHED: Runs = Runs {
+    test: "no_message_comes_twice_after_its_commit_was_forgotten",
+    seeds: 1,
+    draw: Profile::draw_republished,
+};
 /// Runs in which writes try to take the elements of blocked clients.
 const OF_BLOCKED: Runs = Runs {
     test: "no_write_takes_the_element_of_a_blocked_client",
@@ -813,6 +818,18 @@ fn no_job_dies_with_its_gateway() {
 fn no_write_takes_the_element_of_a_blocked_client() {
     if let Some((all, seeds)) = run_all(&OF_BLOCKED) {
         check_rare(&OF_BLOCKED, (&all, seeds), &["all blocked clients served"]);
+    }
+}
+
+#[test]
+#[ignore = "extended suite"]
+fn no_message_comes_twice_after_its_commit_was_forgotten() {
+    if let Some((all, seeds)) = run_all(&OF_REPUBLISHED) {
+        check_rare(
+            &OF_REPUBLISHED,
+            (&all, seeds),
+            &["messages before a coordinator's crash"],
+        );
     }
 }
 

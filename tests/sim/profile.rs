@@ -74,6 +74,8 @@ pub enum Scenario {
     Publishing,
     /// A leader crashes between a commit and its message (`unpublished.rs`).
     Unpublished(Publisher),
+    /// A coordinator's next leader publishes what the last one has published (`unpublished.rs`).
+    Republished,
     /// Writes try to take the elements of blocked clients (`blocked.rs`).
     Blocked,
     /// A node crashes while its clients pop jobs (`redelivery.rs`).
@@ -280,6 +282,13 @@ impl Profile {
             flush_ms: 1,
             scenario: Scenario::Unpublished(publishers[(seed % 3) as usize]),
             ..Profile::draw_scripts(seed, rng)
+        }
+    }
+
+    pub fn draw_republished(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            scenario: Scenario::Republished,
+            ..Profile::draw_unpublished(seed, rng)
         }
     }
 

@@ -1,9 +1,12 @@
 //! The scenario in which a leader crashes between a commit and its message (P15). The publisher is at the leader's node, so no gateway is
 //! left that knows of the message. The subscriber has to get it, or its connection has to end.
+//!
+//! The next leader of a coordinator publishes again. No subscriber may get a message twice, however few commits its node remembers (P26).
 
 use std::time::Duration;
 
 use quorate::base::GroupId;
+use quorate::base::bounds::DELIVERED_COMMITS_MAX;
 use rand::RngExt;
 use tokio::time::timeout;
 
@@ -65,6 +68,45 @@ impl World<'_> {
         self.crash(leader);
         self.hosts[leader].disk.fill(None);
         self.mend_both(leader, other);
+        self.run_for(Duration::from_secs(6));
+    }
+
+    /// The messages of two commits reach one subscriber. Their coordinator crashes while it waits for the node of another one.
+    pub fn have_commits_published_again(&mut self) {
+        DELIVERED_COMMITS_MAX.set(1);
+        self.run_for(Duration::from_secs(4));
+        let (leader, keys) = self.two_keys_at_one_leader();
+        let [near, far] = [1, 2].map(|next| (leader + next) % self.hosts.len());
+        for node in [near, far] {
+            let history = self.history.clone();
+            self.sim.client(format!("subscriber-{node}"), async move {
+                let (mut subscriber, mut heard) = (Client::new(client_address(node)), Vec::new());
+                subscriber
+                    .done(&["SUBSCRIBE", "news"])
+                    .await
+                    .expect("its node is up");
+                while let Ok(Ok(message)) = timeout(Duration::from_secs(6), subscriber.receive()).await {
+                    assert!(!heard.contains(&message), "a message comes twice: {message:?}");
+                    heard.push(message);
+                    history.count("messages before a coordinator's crash");
+                }
+                Ok(())
+            });
+        }
+        self.run_for(Duration::from_millis(200));
+        self.cut_both(leader, far);
+        for text in ["first", "second"] {
+            let [one, other] = [0, 1].map(|at| format!("{{{}}}{text}", keys[at]));
+            self.sim.client(text, async move {
+                let script = SCRIPT.replace("'news', 1", "'news', ARGV[1]");
+                let request = ["EVAL", &script, "2", &one, &other, text];
+                Client::new(client_address(leader)).done(&request).await;
+                Ok(())
+            });
+            self.run_for(Duration::from_millis(100));
+        }
+        self.crash(leader);
+        self.mend_both(leader, far);
         self.run_for(Duration::from_secs(6));
     }
 

@@ -210,6 +210,7 @@ impl World<'_> {
             Scenario::Available(incident) => self.have_an_incident(incident),
             Scenario::Sick(ailments) => self.have_faults_stay(ailments),
             Scenario::Resuming => self.have_clients_resume(),
+            Scenario::Republished => self.have_commits_published_again(),
             Scenario::Closing => self.have_clients_quit(),
             Scenario::Pausing => self.have_nodes_paused(),
             Scenario::Usurped => self.usurp_a_leader(),

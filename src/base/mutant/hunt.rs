@@ -71,6 +71,10 @@ pub enum Hunt {
     Sessions,
     /// `tests/sim/closing.rs`.
     Closes,
+    /// `tests/machine/coordinator.rs`.
+    Attempts,
+    /// `tests/sim`, in the runs in which a node remembers few commits.
+    Deliveries,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

@@ -113,6 +113,10 @@ macro_rules! with_faults_of_transactions {
             SessionsShared "sessions-shared" "P4" Sessions;
             /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
             FirstStepWrites "first-step-writes" "P26" Closes;
+            /// A session ends although a write of its gateway has got no answer, and may still be executed.
+            UnansweredWritesIgnored "unanswered-writes-ignored" "P26" Closes;
+            /// After the numbers of attempts have wrapped around, a refusal counts for later attempts too.
+            WrapIgnored "wrap-ignored" "P26" Attempts;
 
             // ── First phase at a participant
             /// WATCH over several shards: a prepare doesn't check its conditions.

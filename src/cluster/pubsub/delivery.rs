@@ -12,7 +12,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest, Source};
 use crate::rpc::router::Router;
 use quorate_base::bounds::DELIVERED_COMMITS_MAX;
-use quorate_base::{AttemptId, GroupId, NodeId, gateway_of};
+use quorate_base::{AttemptId, GroupId, Mutant, NodeId, gateway_of, mutant};
 use quorate_machine::{ChannelMessage, Rules};
 use quorate_txn::coordinator_among;
 
@@ -49,6 +49,9 @@ impl Received {
     /// Whether this attempt's messages may have come before, although that isn't remembered. A coordinator numbers its attempts in rising
     /// order, so this only holds for one that more than [`DELIVERED_COMMITS_MAX`] others have overtaken, as when a deposed leader was paused.
     fn may_have_forgotten(&self, attempt: AttemptId) -> bool {
+        if mutant::is(Mutant::ForgottenCommitsDelivered) {
+            return false;
+        }
         let Some((latest, at)) = self.forgotten.get(&self.coordinator_of(attempt)) else {
             return false;
         };

@@ -24,7 +24,7 @@ use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use quorate_base::bounds::SESSIONS_BYTES_MAX;
-use quorate_base::{Error, GroupId, Millis, RequestId, Result, SessionId};
+use quorate_base::{Error, GroupId, Millis, Mutant, RequestId, Result, SessionId, mutant};
 use quorate_machine::{
     Body, Machine, Read, Request, Rules, Seen, SessionEnd, SessionFigures, SessionOwner, SessionReport,
 };
@@ -230,7 +230,8 @@ impl ClientSessions {
         }
         // Then all copies were sent by this node. If each write that it has sent meanwhile was answered, none of them is still on its way.
         // That counts other sessions' writes too, because a batch has those of many.
-        let is_answered = self.router.unanswered().get() == unanswered;
+        let is_answered =
+            self.router.unanswered().get() == unanswered || mutant::is(Mutant::UnansweredWritesIgnored);
         let end = SessionEnd {
             session: used.session,
             below,

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use super::{Joint, Merger, Parts, Source, Survey};
 use quorate_base::limits::BATCH_BYTES_MAX;
-use quorate_base::{AttemptId, Millis};
+use quorate_base::{AttemptId, Millis, Mutant, mutant};
 use quorate_machine::feed::{Change, Record};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +48,9 @@ pub(super) struct Messages {
 impl Messages {
     /// Takes a record that was just read, as the `read`th one.
     pub(super) fn note(&mut self, id: CommitId, record: &Record, read: u64) {
+        if mutant::is(Mutant::MessagesOvertakeWrites) {
+            return;
+        }
         if record.changes().iter().any(Change::is_message) && !self.held.contains_key(&id) {
             let (time, follows) = (record.time, None);
             self.held.insert(id, Held { time, follows });

@@ -169,6 +169,7 @@ fn publish_beside_a_merger(seed: u64) -> (Vec<bool>, String) {
 
 #[test]
 fn a_message_comes_once_and_after_all_that_was_acknowledged_before_it() {
+    test_support::mutants::mutate();
     for seed in 0..200 {
         let (publishes, stream) = publish_beside_a_merger(seed);
         let mut latest = 0;
