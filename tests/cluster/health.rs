@@ -314,6 +314,55 @@ fn after_all_clocks_were_a_year_ahead_status_names_the_way_out_and_it_keeps_all_
     assert!(!new.command(&["status"]).out.contains("Log time"));
 }
 
+/// The sessions get idle, so the cluster no longer knows what became of their requests.
+#[test]
+fn a_retry_after_its_reply_was_dropped_is_unknown_and_not_aborted() {
+    let mut clocks = Clocks::start();
+    let keys = clocks.nodes.key_per_shard("k");
+    let (one, other) = (keys[0].as_str(), keys[1].as_str());
+    let writes = [
+        vec![words(&["INCR", one])],
+        vec![words(&["EVAL", "return redis.call('INCR', KEYS[1])", "1", one])],
+        vec![
+            words(&["MULTI"]),
+            words(&["INCR", one]),
+            words(&["INCR", other]),
+            words(&["EXEC"]),
+        ],
+    ];
+    let send_all = |nodes: &Nodes, node| {
+        let send = |(session, write): (u32, &Vec<Vec<String>>)| {
+            let once = [words(&["QUORATE", "ONCE", &session.to_string(), "1", "1"])];
+            let replies = nodes.client(node).pipeline(&[&once, &write[..]].concat());
+            replies.expect("the node answers").pop().expect("a reply")
+        };
+        (1..).zip(&writes).map(send).collect::<Vec<Reply>>()
+    };
+    let first = send_all(&clocks.nodes, 1);
+    assert_eq!(first[..2], [1, 2].map(Reply::Int));
+    eventually("all commits are recorded", SOON, || {
+        (clocks.nodes.client(1).call(&["TXN", "LIST"]).ok()? == Reply::Array(Vec::new())).then_some(())
+    });
+    for node in NODES {
+        clocks.set(node, 3_600_000);
+    }
+    for node in NODES {
+        eventually("the sessions are idle", SOON, || {
+            (metric(&clocks.nodes, node, "quorate_sessions_bytes")? == 0).then_some(())
+        });
+    }
+    for reply in send_all(&clocks.nodes, 2) {
+        assert!(
+            matches!(&reply, Reply::Error(why) if why.starts_with("UNKNOWN")),
+            "{reply:?}"
+        );
+    }
+    assert_eq!(
+        clocks.nodes.client(3).call(&["INCRBY", one, "0"]).ok(),
+        Some(Reply::Int(3))
+    );
+}
+
 #[test]
 fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
     let mut clocks = Clocks::start();

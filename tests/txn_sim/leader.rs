@@ -7,6 +7,7 @@ use quorate_base::{AttemptId, GroupId, TxnId};
 use quorate_machine::{Body, Decide, Decision, Finish, Machine, Prepared, Read, ReadOutcome, Request, Seen};
 use quorate_txn::{Answer, Coordinator, Effect, Query, Txn};
 
+use super::batches::commits::abort;
 use super::message::{Decider, Message, OpId, Waiter};
 use super::workload::Kind;
 use super::world::World;
@@ -410,7 +411,10 @@ impl World {
                     txn: decide.txn,
                     told: decide.acknowledged,
                 };
-                let mut request = Request::anonymous(Body::Decide(decide));
+                let mut request = match by {
+                    Decider::Gateway(_) => abort(decide.txn, below),
+                    _ => Request::anonymous(Body::Decide(decide)),
+                };
                 request.below = below;
                 (group, request, waiter)
             }

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use quorate_base::codec::CodecError;
 use quorate_base::{GroupId, Millis};
 use quorate_machine::keyspace::Object;
-use quorate_machine::{Batch, Body, Digest, Machine, Origin, Request, Response, Rules, Thaw, Ticket, Vote};
+use quorate_machine::{
+    Batch, Body, Digest, Machine, Origin, Refusal, Request, Response, Rules, Thaw, Ticket, Vote,
+};
 
 use super::checks::check;
 use super::follower::Follower;
@@ -268,6 +270,14 @@ impl World {
                     None => return,
                 },
             },
+            // A late copy of a gateway's question.
+            (
+                Waiter::Decide {
+                    by: Decider::Gateway(op),
+                    ..
+                },
+                response @ Response::Refused(Refusal::Finished),
+            ) => Message::Response { op, response },
             (Waiter::Told { term, shard, finish }, Response::Done) => Message::Told { term, shard, finish },
             (Waiter::Retire { term, txn }, Response::Done) => {
                 self.retired(txn);

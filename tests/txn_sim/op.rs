@@ -29,7 +29,7 @@ pub enum State {
     Checking,
     /// Waits for the coordinator's answer to `Begin`.
     Asking,
-    /// Waits for the log's answer to `Decide(Abort)`.
+    /// Waits for the log's answer to a withdrawal.
     Settling,
     /// Waits for a single shard's answer to `Run`.
     Running,

@@ -140,7 +140,6 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
     let records = Arc::new(Records {
         router: router.clone(),
         planner: Arc::clone(&planner),
-        time: Arc::clone(&time),
         settler: Arc::clone(&settler),
         writer: Arc::clone(&writer),
     });

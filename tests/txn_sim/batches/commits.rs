@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Reply, RequestId, Result};
-use quorate_machine::{
-    Body, Condition, Decide, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of,
-};
+use quorate_machine::{Body, Condition, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of};
 use quorate_txn::{Answer, Commit, Number, Part, Txn, Work};
 
 use super::gateway::Gateway;
@@ -33,14 +31,10 @@ pub fn with_watermark(body: Body, below: u64) -> Request {
 
 /// The request that logs an abort under a number, unless it has an outcome.
 pub fn abort(txn: RequestId, below: u64) -> Request {
-    let decide = Decide {
-        txn,
-        deadline: 0,
-        decision: Decision::Abort,
-        refused: None,
-        acknowledged: false,
-    };
-    with_watermark(Body::Decide(Box::new(decide)), below)
+    Request {
+        id: Some(txn),
+        ..with_watermark(Body::Withdraw, below)
+    }
 }
 
 pub fn by_shard(participants: Vec<(GroupId, Vec<Reply>)>) -> Replies {

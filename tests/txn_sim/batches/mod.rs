@@ -14,7 +14,7 @@
 
 mod attempt;
 mod clients;
-mod commits;
+pub mod commits;
 mod feed;
 mod gateway;
 mod groups;

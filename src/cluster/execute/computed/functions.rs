@@ -107,7 +107,7 @@ impl Functions {
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::Unknown(why)) => {
                 let id = number.id();
-                self.settler.settle(HOME, number, Body::Withdraw);
+                self.settler.settle(HOME, number);
                 Err(Error::Unknown { id, why })
             }
         }

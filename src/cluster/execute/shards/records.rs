@@ -15,7 +15,6 @@ use super::number::Number;
 use super::settler::Settler;
 use super::writer::{Writer, by_shard};
 use crate::execute::planner::Planner;
-use crate::execute::time::ClusterTime;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
@@ -29,7 +28,6 @@ use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan, Work};
 pub(crate) struct Records {
     pub router: Router,
     pub planner: Arc<Planner>,
-    pub time: Arc<ClusterTime>,
     pub settler: Arc<Settler>,
     pub writer: Arc<Writer>,
 }
@@ -210,14 +208,9 @@ impl Records {
         coordinator: GroupId,
         why: String,
     ) -> Result<Option<Outcome>> {
-        let ends = self.time.now() + self.planner.txn_timeout().as_millis() as u64;
         let limit = Instant::now() + self.planner.request_timeout();
         Ok(
-            match self
-                .settler
-                .resolve(coordinator, number, ends, limit, why)
-                .await?
-            {
+            match self.settler.resolve(coordinator, number, limit, why).await? {
                 Answer::Committed(participants) => Some(self.recorded(&by_shard(participants), job)),
                 _ => None,
             },

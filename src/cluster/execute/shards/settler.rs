@@ -6,15 +6,25 @@ use tokio::time::Instant;
 
 use super::number::Number;
 use crate::commit::numbering::UNKNOWN_KEPT;
+use crate::rpc::errors::refused;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::{RouteError, Router};
 use quorate_base::{Error, GroupId, Millis, Result};
-use quorate_machine::{Body, Decide, Decision, Refusal, Request, Response};
+use quorate_machine::{Body, Decision, Refusal, Request, Response};
 use quorate_txn::Answer;
 
 /// Pause before the outcome of a staged transaction is looked up again.
 const STAGED_PAUSE: Duration = Duration::from_millis(2);
 const SETTLE_PAUSE: Duration = Duration::from_millis(50);
+
+fn withdrawal(number: &Number) -> PeerRequest {
+    PeerRequest::Propose(Request {
+        id: Some(number.id()),
+        below: number.below(),
+        deadline: Millis::MAX,
+        body: Body::Withdraw,
+    })
+}
 
 pub(crate) struct Settler {
     pub router: Router,
@@ -28,12 +38,7 @@ impl Settler {
         number: &Number,
         deadline: Instant,
     ) -> Option<std::result::Result<PeerReply, RouteError>> {
-        let request = PeerRequest::Propose(Request {
-            id: Some(number.id()),
-            below: number.below(),
-            deadline: Millis::MAX,
-            body: Body::Withdraw,
-        });
+        let request = withdrawal(number);
         match self.router.ask(group, &request, deadline).await {
             // That the withdrawal was not recorded says nothing about the request.
             Ok(PeerReply::Response(Response::Refused(Refusal::Full))) => {
@@ -45,11 +50,13 @@ impl Settler {
     }
 
     /// Finds the outcome of a transaction that got no answer: the recorded one, or an abort that is logged now.
+    ///
+    /// A withdrawal asks for that, and not a decision to abort. The log answers such a decision with an abort also if the number is
+    /// finished, although an earlier copy may have been committed, and its record dropped since.
     pub(crate) async fn resolve(
         &self,
         coordinator: GroupId,
         number: Number,
-        txn_deadline: u64,
         deadline: Instant,
         why: String,
     ) -> Result<Answer> {
@@ -64,17 +71,7 @@ impl Settler {
             };
             let _ = Box::pin(self.router.ask(coordinator, &stop, deadline)).await;
         }
-        let decide = Decide {
-            txn: number.id(),
-            deadline: txn_deadline,
-            decision: Decision::Abort,
-            refused: None,
-            acknowledged: false,
-        };
-        let body = Body::Decide(Box::new(decide));
-        let mut request = Request::anonymous(body.clone());
-        request.below = number.below();
-        let ask = PeerRequest::Propose(request);
+        let ask = withdrawal(&number);
         loop {
             match self.router.ask(coordinator, &ask, deadline).await {
                 Ok(PeerReply::Response(Response::Decision(Decision::Commit { participants, .. }))) => {
@@ -82,6 +79,9 @@ impl Settler {
                 }
                 Ok(PeerReply::Response(Response::Decision(Decision::Abort))) => {
                     return Ok(Answer::Aborted(why));
+                }
+                Ok(PeerReply::Response(Response::Refused(Refusal::Finished))) => {
+                    return Err(refused(Refusal::Finished, number.id()));
                 }
                 // Its leader will soon record the outcome, or else the next leader will find it out.
                 Ok(PeerReply::Response(Response::Staged(_) | Response::Refused(Refusal::Claimed)))
@@ -91,25 +91,20 @@ impl Settler {
                 }
                 _ => {
                     let id = number.id();
-                    self.settle(coordinator, number, body);
+                    self.settle(coordinator, number);
                     return Err(Error::Unknown { id, why });
                 }
             }
         }
     }
 
-    /// Called when the client gets an unknown outcome. Repeats `body` in the background until the outcome is settled, so that the client
+    /// Called when the client gets an unknown outcome. Repeats the withdrawal in the background until the outcome is settled, so that the client
     /// can look it up by id. The number stays open meanwhile, so that the group remembers it.
-    pub(crate) fn settle(&self, group: GroupId, number: Number, body: Body) {
+    pub(crate) fn settle(&self, group: GroupId, number: Number) {
         let router = self.router.clone();
         quorate_host::spawn(async move {
             let kept = Instant::now() + UNKNOWN_KEPT;
-            let ask = PeerRequest::Propose(Request {
-                id: Some(number.id()),
-                below: number.below(),
-                deadline: Millis::MAX,
-                body,
-            });
+            let ask = withdrawal(&number);
             while Instant::now() < kept
                 && !matches!(router.ask(group, &ask, kept).await, Ok(PeerReply::Response(response))
                     if !matches!(response, Response::Refused(Refusal::Full | Refusal::Claimed) | Response::Staged(_)))

@@ -174,7 +174,7 @@ impl Writer {
         }
         let id = number.id();
         if !number.is_left_open() {
-            self.settler.settle(group, number, Body::Withdraw);
+            self.settler.settle(group, number);
         }
         Error::Unknown { id, why }
     }
@@ -277,13 +277,7 @@ impl Writer {
             strict: mode == Mode::Strict,
             members: Vec::new(),
         };
-        let txn_deadline = txn.deadline;
-        let resolve = |why| {
-            Box::pin(
-                self.settler
-                    .resolve(coordinator, number, txn_deadline, deadline, why),
-            )
-        };
+        let resolve = |why| Box::pin(self.settler.resolve(coordinator, number, deadline, why));
         if let Some(error) = self.obstacle_to(commit) {
             let decided = resolve(error.to_string());
             return refuse(error, id.is_some(), decided).await;
@@ -344,7 +338,7 @@ impl Writer {
             Err(RouteError::NotDone(why)) => Err(Error::Unavailable(why)),
             Err(RouteError::Unknown(why)) if is_recorded => {
                 let id = number.id;
-                self.settler.settle(HOME, Number::Ours(number), Body::Withdraw);
+                self.settler.settle(HOME, Number::Ours(number));
                 Err(Error::Unknown { id, why })
             }
             Err(RouteError::Unknown(why)) => Err(Error::Unavailable(format!(
