@@ -285,7 +285,7 @@ impl Shard {
                 None => {
                     let response = self.run(commands, conditions, *mode, applying);
                     let answer = applying.heard.then(|| response.clone());
-                    self.keep(request.id, response);
+                    self.keep(request.id, commands, response);
                     answer
                 }
             },
@@ -462,7 +462,7 @@ impl Shard {
                     let id = parked.request.id;
                     self.keyspace.interest.tracked.by(id);
                     let response = self.run(&commands, &conditions, mode, applying);
-                    self.remember(id, &response);
+                    self.keep(id, &commands, response.clone());
                     response
                 }
                 _ => continue,

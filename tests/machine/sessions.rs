@@ -309,6 +309,22 @@ fn replies_count_as_memory_until_their_session_ends() {
     );
 }
 
+#[test]
+fn a_reply_moves_only_with_the_slot_of_its_request() {
+    let (mut from, mut others) = (
+        Talk::shard(),
+        [1, 2].map(|shard| Talk::new(GroupId::Shard(shard))),
+    );
+    from.run(&format!("RPUSH jobs {}", "x".repeat(100_000)));
+    let pop = run("LPOP jobs").numbered(1, 1);
+    let first = from.ask(pop.clone());
+    from.machine = thaw(&bytes_of(&from.machine.freeze()));
+    hand_over(1, &mut from, &mut others[0], &["unrelated"]);
+    assert!(others[0].machine.session_figures().bytes < 1000);
+    hand_over(2, &mut from, &mut others[1], &["jobs"]);
+    assert_eq!(others[1].ask(pop), first);
+}
+
 /// The client is answered before the commit is recorded, so it may have closed its connection by then.
 #[test]
 fn the_record_of_a_commit_does_not_revive_an_ended_session() {

@@ -46,7 +46,7 @@ pub fn hand_over(id: u64, from: &mut Talk, to: &mut Talk, keys: &[&str]) {
     assert_eq!(from.ask(close(id, keys)), Response::Done);
     let copy = from.state().copy_slots(&slots);
     let items: Vec<Arrival> = copy.changes_since(&SlotsCopy::default()).collect();
-    let replies: Vec<Arrival> = from.state().copy_sessions().arrivals().collect();
+    let replies: Vec<Arrival> = from.state().copy_sessions(&slots).arrivals().collect();
     for (seq, items) in (0..).zip([items, replies]) {
         assert_eq!(to.ask(step(SlotStep::Import { id, seq, items })), Response::Done);
     }

@@ -199,7 +199,7 @@ impl World {
             items.remove(self.rng.index(items.len()));
             self.stats.add("changes lost by a mover");
         }
-        items.extend(shard.copy_sessions().arrivals());
+        items.extend(shard.copy_sessions(&step.slots).arrivals());
         let most = 1 + self.rng.index(30);
         for items in items.chunks(most) {
             let (id, seq, items) = (step.id, step.next, items.to_vec());

@@ -47,6 +47,16 @@ const RECORD_COST: u64 = 64;
 pub(crate) trait Record: Clone {
     /// Approximate size of its replies in bytes.
     fn weight(&self) -> usize;
+
+    /// The only slot in which a retry can look for this record, which therefore moves only with that slot. `None`: it goes with any.
+    fn slot(&self) -> Option<u16> {
+        None
+    }
+
+    /// Restores the [`Record::slot`], which is not part of a record's encoding.
+    fn in_slot(self, _slot: Option<u16>) -> Self {
+        self
+    }
 }
 
 /// Says that a client has closed its session.

@@ -40,8 +40,8 @@ pub(crate) struct History {
 pub(crate) enum SessionSection<T> {
     History(History),
     Sessions(Vec<SessionRow>),
-    /// Their sessions are in earlier sections.
-    Replies(Vec<(RequestId, T)>),
+    /// Each with its [`Record::slot`]. Their sessions are in earlier sections.
+    Replies(Vec<(RequestId, Option<u16>, T)>),
 }
 
 impl<T: Record> From<Released<T>> for Sessions<T> {
@@ -112,10 +112,10 @@ impl<T: Record> Sessions<T> {
     /// The whole table.
     pub(crate) fn sections(&self) -> impl Iterator<Item = SessionSection<T>> {
         let replies = self.sessions.keys().flat_map(|&id| self.replies_of(id));
-        let replies = replies.map(|(id, reply)| (id, reply.clone()));
+        let replies = replies.map(|(id, reply)| (id, reply.slot(), reply.clone()));
         std::iter::once(SessionSection::History(self.history.clone()))
             .chain(in_sections(self.rows(), |_| 0).map(SessionSection::Sessions))
-            .chain(in_sections(replies, |(_, reply)| reply.weight()).map(SessionSection::Replies))
+            .chain(in_sections(replies, |(.., reply)| reply.weight()).map(SessionSection::Replies))
     }
 
     pub(crate) fn load(&mut self, section: SessionSection<T>) {
@@ -127,8 +127,8 @@ impl<T: Record> Sessions<T> {
                 }
             }
             SessionSection::Replies(replies) => {
-                for (id, reply) in replies {
-                    self.record(id, reply);
+                for (id, slot, reply) in replies {
+                    self.record(id, reply.in_slot(slot));
                 }
             }
         }

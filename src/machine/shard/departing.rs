@@ -11,7 +11,7 @@ use crate::digest::share_at;
 use crate::keyspace::arriving::digest_in;
 use crate::keyspace::{Database, Object, Slot, Stored};
 use crate::rules::Rules;
-use crate::sessions::Sessions;
+use crate::sessions::{Record, Sessions};
 use crate::slots::{Arrival, SlotSet};
 use quorate_base::RequestId;
 use quorate_base::database::{LEDGERS, key_in};
@@ -52,18 +52,20 @@ impl Shard {
     /// What the new shard of some slots has to know besides their keys. It is final once the slots are closed and
     /// [drained](Shard::is_drained).
     #[must_use]
-    pub fn copy_sessions(&self) -> SessionsCopy {
+    pub fn copy_sessions(&self, slots: &SlotSet) -> SessionsCopy {
         SessionsCopy {
             table: self.head.sessions.clone(),
+            slots: slots.clone(),
             rules: self.keyspace.rules,
         }
     }
 }
 
-/// The sessions of clients at one moment, with the responses to their requests. It shares them with the shard.
+/// The sessions of clients at one moment, with the responses to their requests on some slots. It shares them with the shard.
 #[derive(Debug, Clone)]
 pub struct SessionsCopy {
     table: Sessions<Answered>,
+    slots: SlotSet,
     rules: Rules,
 }
 
@@ -85,6 +87,8 @@ impl SessionsCopy {
             } else {
                 Arrival::Finished { session, below }
             };
+            let replies =
+                replies.filter(|(_, answered)| answered.slot().is_none_or(|slot| self.slots.contains(slot)));
             std::iter::once(first).chain(replies.filter_map(reply))
         });
         sessions.chain(self.table.forgotten().cloned().map(Arrival::Forgotten))

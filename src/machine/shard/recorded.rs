@@ -9,6 +9,8 @@ use super::Shard;
 use crate::keyspace::Garbage;
 use crate::request::{Body, Refusal, Request, Response, Ticket};
 use crate::sessions::Record;
+use crate::{Command, Rules, Touches};
+use quorate_base::slot::slot_of;
 use quorate_base::{Mutant, RequestId, gateway_of, mutant};
 
 /// Smaller replies have at most some thousand elements.
@@ -21,29 +23,51 @@ pub(crate) enum Answered {
     Parked(Ticket),
 }
 
-/// A response, which copies of the state share if it is large. Encoded as the response alone.
+/// A response, and the slot of its request. Encoded as the response alone.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Recorded {
+pub(crate) struct Recorded {
+    held: Held,
+    /// See [`Record::slot`].
+    slot: Option<u16>,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+enum Held {
     Own(Response),
-    /// With its weight, which takes long to find out.
+    /// A large one, which copies of the state share. With its weight, which takes long to find out.
     Shared(Arc<Response>, usize),
 }
 
 impl From<Response> for Recorded {
     fn from(response: Response) -> Recorded {
-        match response.replies_weight() {
-            weight @ SHARED_BYTES_MIN.. => Recorded::Shared(Arc::new(response), weight),
-            _ => Recorded::Own(response),
-        }
+        let held = match response.replies_weight() {
+            weight @ SHARED_BYTES_MIN.. => Held::Shared(Arc::new(response), weight),
+            _ => Held::Own(response),
+        };
+        Recorded { held, slot: None }
     }
 }
 
 impl Record for Answered {
     fn weight(&self) -> usize {
+        let Answered::Done(recorded) = self else { return 0 };
+        match &recorded.held {
+            Held::Own(response) => response.replies_weight(),
+            Held::Shared(_, weight) => *weight,
+        }
+    }
+
+    fn slot(&self) -> Option<u16> {
         match self {
-            Answered::Done(Recorded::Own(response)) => response.replies_weight(),
-            Answered::Done(Recorded::Shared(_, weight)) => *weight,
-            Answered::Parked(_) => 0,
+            Answered::Done(recorded) => recorded.slot,
+            Answered::Parked(_) => None,
+        }
+    }
+
+    fn in_slot(self, slot: Option<u16>) -> Answered {
+        match self {
+            Answered::Done(recorded) => Answered::Done(Recorded { slot, ..recorded }),
+            parked @ Answered::Parked(_) => parked,
         }
     }
 }
@@ -52,9 +76,9 @@ impl Deref for Recorded {
     type Target = Response;
 
     fn deref(&self) -> &Response {
-        match self {
-            Recorded::Own(response) => response,
-            Recorded::Shared(response, _) => response,
+        match &self.held {
+            Held::Own(response) => response,
+            Held::Shared(response, _) => response,
         }
     }
 }
@@ -71,6 +95,22 @@ impl<'de> Deserialize<'de> for Recorded {
     }
 }
 
+/// The slot of the commands' keys, if they have keys in one slot and nothing else.
+fn only_slot(commands: &[Command]) -> Option<u16> {
+    let mut only = None;
+    for command in commands {
+        let Touches::Keys(keys) = command.touches() else {
+            return None;
+        };
+        for slot in keys.iter().map(|key| slot_of(key)) {
+            if *only.get_or_insert(slot) != slot {
+                return None;
+            }
+        }
+    }
+    only
+}
+
 impl Shard {
     /// Whether the request may have been executed and forgotten with its session, so that it must neither run nor be told as refused. Must
     /// be called before `Sessions::look_up`, which creates the session.
@@ -84,11 +124,12 @@ impl Shard {
 
     pub(crate) fn remember(&mut self, id: Option<RequestId>, response: &Response) {
         if id.is_some() {
-            self.keep(id, response.clone());
+            self.keep(id, &[], response.clone());
         }
     }
 
-    pub(super) fn keep(&mut self, id: Option<RequestId>, response: Response) {
+    /// Records the response to a request that has run these commands.
+    pub(super) fn keep(&mut self, id: Option<RequestId>, commands: &[Command], response: Response) {
         if mutant::is(Mutant::RefusalsNotRemembered) && !matches!(response, Response::Replies(_)) {
             return;
         }
@@ -100,14 +141,21 @@ impl Shard {
             {
                 self.head.sessions.forget(id);
             }
-            Some(id) => self.record(id, response),
+            Some(id) => {
+                let travels =
+                    gateway_of(id.session).is_none() && self.keyspace.rules >= Rules::LASTING_SESSIONS;
+                self.record(id, travels.then(|| only_slot(commands)).flatten(), response);
+            }
             None => {}
         }
     }
 
-    pub(super) fn record(&mut self, id: RequestId, response: Response) {
-        let recorded = Recorded::from(response);
-        if let Recorded::Shared(response, _) = &recorded {
+    pub(super) fn record(&mut self, id: RequestId, slot: Option<u16>, response: Response) {
+        let recorded = Recorded {
+            slot,
+            ..Recorded::from(response)
+        };
+        if let Held::Shared(response, _) = &recorded.held {
             self.large_replies.push(Arc::clone(response));
         }
         self.head.sessions.record(id, Answered::Done(recorded));

@@ -297,7 +297,7 @@ impl Shard {
             NumberState::Seen(Answered::Parked(_)) | NumberState::Finished => false,
         };
         if is_news {
-            self.record(id, response);
+            self.record(id, None, response);
         }
     }
 

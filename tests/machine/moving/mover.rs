@@ -151,7 +151,7 @@ impl World {
                 let digest = copy.digest();
                 self.log(to, &SlotStep::Seal { id, digest }, &Response::Conflict);
             }
-            items.extend(self.shards[from].state().copy_sessions().arrivals());
+            items.extend(self.shards[from].state().copy_sessions(&step.slots).arrivals());
         }
         let seq = step.seq;
         self.log(to, &SlotStep::Import { id, seq, items }, &Response::Done);

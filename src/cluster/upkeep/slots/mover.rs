@@ -213,7 +213,7 @@ impl Mover {
         let look = |shard: &Shard| {
             (
                 Arc::new(shard.copy_slots(&self.step.slots)),
-                shard.copy_sessions(),
+                shard.copy_sessions(&self.step.slots),
             )
         };
         let (now, sessions) = self.look(look)?;
