@@ -325,6 +325,21 @@ fn a_reply_moves_only_with_the_slot_of_its_request() {
     assert_eq!(others[1].ask(pop), first);
 }
 
+#[test]
+fn replies_from_before_an_upgrade_never_count_as_memory() {
+    let mut talk = Talk::under(SHARD, Rules::RELEASE_0_3);
+    talk.run(&format!("SET job {}", "x".repeat(100_000)));
+    let bytes_after_reading = |talk: &mut Talk, session| {
+        talk.ask(with_id(run("GET job"), RequestId { session, seq: 1 }));
+        talk.machine.session_figures().bytes
+    };
+    assert_eq!(bytes_after_reading(&mut talk, 1), 0);
+    talk.ask(Request::anonymous(Body::Rules(Rules::NEWEST)));
+    assert_eq!(bytes_after_reading(&mut talk, 2), 0);
+    talk.now += SESSION_IDLE_MS.get_u64() * 11 / 10;
+    assert_eq!(bytes_after_reading(&mut talk, 3) / 100_000, 1);
+}
+
 /// The client is answered before the commit is recorded, so it may have closed its connection by then.
 #[test]
 fn the_record_of_a_commit_does_not_revive_an_ended_session() {

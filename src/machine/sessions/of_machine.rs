@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::owner::relatives;
-use super::{Record, Sessions, lasts_under};
+use super::{Record, Sessions, idle_max, lasts_under};
 use crate::{Machine, Rules};
 use quorate_base::bounds::IDLE_SESSIONS_MAX;
 use quorate_base::{Millis, RequestId, SessionId};
@@ -44,10 +44,13 @@ impl<T: Record> Sessions<T> {
         }
     }
 
-    fn figures(&self) -> SessionFigures {
+    /// Memory counts only once the sessions from before the upgrade are idle. Nothing limited those, and no client could end them, so they
+    /// may be large enough to have all keys evicted.
+    fn figures(&self, now: Millis, rules: Rules) -> SessionFigures {
+        let counts = lasts_under(rules) && self.history.upgraded.is_none_or(|at| at + idle_max() <= now);
         SessionFigures {
             live: self.queues.live.len() as u64,
-            bytes: self.bytes,
+            bytes: if counts { self.bytes } else { 0 },
             upgraded: self.history.upgraded,
         }
     }
@@ -63,8 +66,8 @@ impl Machine {
     #[must_use]
     pub fn session_figures(&self) -> SessionFigures {
         match self {
-            Machine::Shard(shard) => shard.head.sessions.figures(),
-            Machine::Coordinator(coordinator) => coordinator.outcomes.figures(),
+            Machine::Shard(shard) => shard.head.sessions.figures(self.time(), self.rules()),
+            Machine::Coordinator(coordinator) => coordinator.outcomes.figures(self.time(), self.rules()),
         }
     }
 
