@@ -171,6 +171,7 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
     slots_move_between_copies(&nodes);
     no_write_follows_a_failure(&nodes);
     quitting_frees_the_replies(&nodes);
+    abandoned_sessions_take_only_their_share(&nodes);
     full_memory_refuses_only_what_needs_more(&nodes);
 }
 
@@ -374,6 +375,32 @@ fn quitting_frees_the_replies(nodes: &Nodes) {
                 .then_some(())
         });
     }
+}
+
+/// Workers read a large job and vanish.
+fn abandoned_sessions_take_only_their_share(nodes: &Nodes) {
+    let (mut earlier, limit) = (Connection::open(nodes), 16_000_000);
+    check(
+        &earlier.run(&format!("SET large:job {}", "x".repeat(400_000))),
+        "OK",
+    );
+    check(&run(nodes, &format!("CONFIG SET maxmemory {limit}")), "OK");
+    let mut refused = eventually("new sessions are refused", TIMEOUT, || {
+        let mut worker = Connection::open(nodes);
+        let reply = worker.run("GETEX large:job PERSIST");
+        assert!(!reply.contains("OOM"), "sessions have taken all memory");
+        reply.contains("takes no new session").then_some(worker)
+    });
+    check(
+        &refused.run("WATCH a; MULTI; INCR large:n; EXEC"),
+        "OK; (error) TRYAGAIN…; (error) TRYAGAIN…; (error) TRYAGAIN…",
+    );
+    check(&refused.run("EXISTS large:n"), "0");
+    check(&earlier.run("DEL large:job"), "1");
+    check(&run(nodes, "INCR large:n; CONFIG SET maxmemory 0"), "1; OK");
+    eventually("the session is admitted", TIMEOUT, || {
+        (refused.run("INCR large:n") == "2").then_some(())
+    });
 }
 
 fn a_session_belongs_to_its_user(nodes: &Nodes) {

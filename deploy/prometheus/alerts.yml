@@ -170,6 +170,16 @@ groups:
           description: "Keys have reached maxmemory on a node, or its machine is nearly out of memory, and the policy evicts nothing."
           runbook: docs/operating.md#memory
 
+      - alert: QuorateSessionsRefused
+        expr: quorate_sessions_bytes > quorate_sessions_limit_bytes
+        for: 1m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.instance }} refuses the writes of new sessions"
+          description: "Replies that are kept for retries take {{ $value | humanize1024 }}B. Clients may exit without closing their connections."
+          runbook: docs/retries.md#sessions
+
       - alert: QuorateMemoryNearlyFull
         expr: process_resident_memory_bytes > 0.9 * (quorate_machine_memory_bytes > 0)
         for: 10m

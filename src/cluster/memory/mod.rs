@@ -117,8 +117,8 @@ impl Memory {
     }
 
     /// The lower one of `maxmemory` and what the machine leaves for keys. `None`: there is neither.
-    pub(crate) fn tightest_limit(&self) -> Option<u64> {
-        self.inner.fullnesses.mine().map(|mine| mine.limit)
+    pub(crate) fn tightest_limit(&self) -> Option<Fullness> {
+        self.inner.fullnesses.mine()
     }
 
     /// Whether commands for a shard that this node leads can be refused without a log entry: all of them need memory,

@@ -20,6 +20,7 @@ use crate::commit::open_sessions::UsedGroups;
 use crate::execute::planner::Planner;
 use crate::execute::shards::writer::Writer;
 use crate::memory::Memory;
+use crate::memory::fullness::Fullness;
 use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
@@ -32,8 +33,9 @@ use quorate_raft::{Group, Groups};
 
 /// Twice as long as the packages repeat a step.
 const INHERITED_MS: Millis = 60_000;
-/// Sessions may take so much however low the memory limit is. That limit then refuses writes itself.
-const BUDGET_BYTES_MIN: u64 = 64 << 20;
+/// Sessions may take so much if the keys alone exceed the memory limit. Then that limit refuses writes itself, and new clients have to be
+/// able to delete.
+const BUDGET_WHEN_FULL: u64 = 64 << 20;
 /// How long a measurement of the sessions' memory is used.
 const MEASURED_FOR: Duration = Duration::from_millis(100);
 /// Time for a group to log the end of a session. Otherwise the session gets idle there like any other.
@@ -128,8 +130,14 @@ impl ClientSessions {
     /// The memory that sessions may take on this node before new ones are refused.
     #[must_use]
     pub fn budget(&self) -> u64 {
-        let share = self.memory.tightest_limit().map_or(u64::MAX, |limit| limit / 4);
-        share.max(BUDGET_BYTES_MIN).min(SESSIONS_BYTES_MAX.get_u64())
+        let share = self
+            .memory
+            .tightest_limit()
+            .map_or(u64::MAX, |Fullness { used, limit, .. }| {
+                let is_full = used.saturating_sub(self.figures().bytes) > limit;
+                (limit / 4).max(if is_full { BUDGET_WHEN_FULL } else { 0 })
+            });
+        share.min(SESSIONS_BYTES_MAX.get_u64())
     }
 
     /// The id under which the cluster records a request that `owner` has numbered as `named`.
@@ -147,9 +155,8 @@ impl ClientSessions {
         let is_known = |group: &Group| group.peek(|machine| machine.has_session(session));
         match self.exceeded_budget() {
             Some(budget) if !self.groups.all().iter().any(is_known) => Err(Error::Retry(format!(
-                "this node keeps more than {} MiB of replies for clients that may retry, and takes no new session. Close connections \
-                 with QUIT, or wait: a session's replies are dropped after ten idle minutes",
-                budget >> 20
+                "this node keeps more than {budget} bytes of replies for clients that may retry, and takes no new session. Close connections \
+                 with QUIT, or wait: a session's replies are dropped after ten idle minutes"
             ))),
             _ => Ok(RequestId { session, ..named }),
         }
@@ -164,7 +171,13 @@ impl ClientSessions {
         let exceeded = SESSIONS_BYTES_MAX
             .note_if(self.figures().bytes > budget)
             .then_some(budget);
-        *self.measured.lock() = Some((now, exceeded));
+        let before = self.measured.lock().replace((now, exceeded));
+        if exceeded.is_some() && before.is_none_or(|(_, before)| before.is_none()) {
+            tracing::warn!(
+                "sessions take more than {budget} bytes, so new ones are refused. Have clients close their connections, or raise the \
+                 memory limit"
+            );
+        }
         exceeded
     }
 

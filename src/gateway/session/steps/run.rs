@@ -93,7 +93,7 @@ impl Session {
             steps.state.restore_ids(first);
         }
         if kind != Kind::Repeatable
-            && let Err(ending) = self.number_step(steps).await
+            && let Err(ending) = self.number_step(steps, count).await
         {
             return Ok((self, ending));
         }
@@ -111,8 +111,8 @@ impl Session {
         self.run_cut(steps, kind, to_queue, requests).await
     }
 
-    /// Finds the number under which the cluster records a step that may write.
-    async fn number_step(&self, steps: &mut Steps) -> Result<(), Ending> {
+    /// Finds the number under which the cluster records a step of `count` requests that may write.
+    async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), Ending> {
         let (sessions, elsewhere) = (self.node.sessions(), |error: Error| {
             Ending::Elsewhere(error.to_string())
         });
@@ -126,7 +126,14 @@ impl Session {
             steps.has_all_writes = !is_released;
         }
         let admitted = sessions.admit(steps.id, self.state.login.session_owner()).await;
-        steps.recorded_id = admitted.map_err(elsewhere)?;
+        steps.recorded_id = match admitted {
+            Ok(id) => id,
+            // No other node has had this step, so it is certain to have no effect.
+            Err(error @ Error::Retry(_)) if !steps.may_be_copy && steps.waiter.is_none() => {
+                return Err(self.refuse_step(steps, &error, count));
+            }
+            Err(error) => return Err(elsewhere(error)),
+        };
         let session = steps.recorded_id.session;
         if steps.session.as_ref().is_none_or(|open| open.id() != session) {
             // After a change of the user, the earlier session is left to get idle. If it comes back, its earlier writes are not noted.
@@ -134,6 +141,20 @@ impl Session {
             steps.session = Some(sessions.open(session));
         }
         Ok(())
+    }
+
+    /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` is among them.
+    fn refuse_step(&mut self, steps: &mut Steps, error: &Error, count: usize) -> Ending {
+        let requests = &steps.unconsumed.requests()[steps.state.queued..][..count];
+        if requests.iter().any(|request| is(request, "exec")) {
+            self.transaction.discard();
+        }
+        self.order.fail(None);
+        let reply = Reply::err(error.to_string());
+        for _ in 0..count {
+            self.reply(&reply);
+        }
+        Ending::Done(count)
     }
 
     /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
