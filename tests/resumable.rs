@@ -350,11 +350,15 @@ fn kept_for_sessions(nodes: &Nodes) -> [u64; 3] {
     })
 }
 
-/// Shards record the first reply, and a coordinator the second one.
+/// A shard records the reply to a lone pop, and a coordinator that to a transaction.
 fn quitting_frees_the_replies(nodes: &Nodes) {
     const JOB: u64 = 300_000;
     let before = kept_for_sessions(nodes)[0];
-    for pop in ["LPOP large:jobs", "MULTI; LPOP large:jobs; EXEC"] {
+    for (pop, reconnects) in [
+        ("LPOP large:jobs", false),
+        ("MULTI; LPOP large:jobs; EXEC", false),
+        ("LPOP large:jobs", true),
+    ] {
         let mut worker = Connection::open(nodes);
         check(
             &worker.run(&format!("RPUSH large:jobs {}", "x".repeat(JOB as usize))),
@@ -367,6 +371,10 @@ fn quitting_frees_the_replies(nodes: &Nodes) {
                 .all(|&bytes| bytes > before + JOB / 2)
                 .then_some(())
         });
+        if reconnects {
+            worker.reconnect();
+            assert_eq!(worker.finish(false), "");
+        }
         check(&worker.run("QUIT"), "+END +OK…");
         eventually("the reply is dropped", TIMEOUT, || {
             kept_for_sessions(nodes)
@@ -397,7 +405,9 @@ fn abandoned_sessions_take_only_their_share(nodes: &Nodes) {
     );
     check(&refused.run("EXISTS large:n"), "0");
     check(&earlier.run("DEL large:job"), "1");
-    check(&run(nodes, "INCR large:n; CONFIG SET maxmemory 0"), "1; OK");
+    let plain = nodes.client(1).call(&["INCR", "large:n"]);
+    assert_eq!(plain.ok(), Some(Reply::Int(1)));
+    check(&run(nodes, "CONFIG SET maxmemory 0"), "OK");
     eventually("the session is admitted", TIMEOUT, || {
         (refused.run("INCR large:n") == "2").then_some(())
     });

@@ -20,9 +20,9 @@ use crate::commit::open_sessions::UsedGroups;
 use crate::execute::planner::Planner;
 use crate::execute::shards::writer::Writer;
 use crate::memory::Memory;
-use crate::memory::fullness::Fullness;
 use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::payloads::Fullness;
 use crate::rpc::router::Router;
 use quorate_base::bounds::SESSIONS_BYTES_MAX;
 use quorate_base::{Error, GroupId, Millis, Mutant, RequestId, Result, SessionId, mutant};
@@ -38,6 +38,7 @@ const INHERITED_MS: Millis = 60_000;
 const BUDGET_WHEN_FULL: u64 = 64 << 20;
 /// How long a measurement of the sessions' memory is used.
 const MEASURED_FOR: Duration = Duration::from_millis(100);
+const WARN_EVERY: Duration = Duration::from_secs(60);
 /// Time for a group to log the end of a session. Otherwise the session gets idle there like any other.
 const ENDING: Duration = Duration::from_secs(3);
 
@@ -49,6 +50,7 @@ pub struct ClientSessions {
     memory: Memory,
     /// When the sessions' memory was last measured, and the budget if they have exceeded it.
     measured: Mutex<Option<(Instant, Option<u64>)>>,
+    warned: Mutex<Option<Instant>>,
     upgrade: Upgrade,
 }
 
@@ -105,6 +107,7 @@ impl ClientSessions {
             writer,
             memory,
             measured: Mutex::default(),
+            warned: Mutex::default(),
             upgrade: Upgrade::default(),
         }
     }
@@ -171,8 +174,10 @@ impl ClientSessions {
         let exceeded = SESSIONS_BYTES_MAX
             .note_if(self.figures().bytes > budget)
             .then_some(budget);
-        let before = self.measured.lock().replace((now, exceeded));
-        if exceeded.is_some() && before.is_none_or(|(_, before)| before.is_none()) {
+        *self.measured.lock() = Some((now, exceeded));
+        let mut warned = self.warned.lock();
+        if exceeded.is_some() && warned.is_none_or(|at| now - at >= WARN_EVERY) {
+            *warned = Some(now);
             tracing::warn!(
                 "sessions take more than {budget} bytes, so new ones are refused. Have clients close their connections, or raise the \
                  memory limit"
@@ -250,7 +255,19 @@ impl ClientSessions {
             below,
             is_drained: has_all_writes && is_answered,
         };
-        for group in used.take() {
+        let mut groups = used.take();
+        // Earlier connections of the client, and slots that have moved, may have left the session in further groups.
+        let has_it = |group: &Group| group.peek(|machine| machine.has_session(end.session));
+        groups.extend(
+            self.groups
+                .all()
+                .into_iter()
+                .filter(has_it)
+                .map(|group| group.id()),
+        );
+        groups.sort_unstable();
+        groups.dedup();
+        for group in groups {
             let (router, request) = (self.router.clone(), Request::anonymous(Body::EndSession(end)));
             quorate_host::spawn(async move {
                 let (request, deadline) = (PeerRequest::Propose(request), Instant::now() + ENDING);

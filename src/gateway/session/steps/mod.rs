@@ -249,12 +249,16 @@ impl Session {
 
     /// The client has the replies to all steps before that of its `QUIT`, and sends no later one.
     fn end_session_after_quit(&self, steps: &mut Steps) {
-        if self.setters.as_ref().is_some_and(|setters| setters.has_quit)
-            && let Some(session) = steps.session.take()
-        {
-            self.node
-                .sessions()
-                .end(session, steps.id.seq, steps.has_all_writes);
+        if !self.setters.as_ref().is_some_and(|setters| setters.has_quit) {
+            return;
+        }
+        let sessions = self.node.sessions();
+        let of_earlier_connections = || {
+            let session = self.state.login.session_owner().session(steps.id.session);
+            (!steps.has_all_writes).then(|| sessions.open(session))
+        };
+        if let Some(session) = steps.session.take().or_else(of_earlier_connections) {
+            sessions.end(session, steps.id.seq, steps.has_all_writes);
         }
     }
 
