@@ -433,6 +433,19 @@ fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way(
     assert_eq!(moved.get("a").as_deref(), Some("1"));
 }
 
+/// As when its machine is set up again, and `quorate init` draws a token.
+#[test]
+fn an_empty_first_node_with_another_token_creates_no_second_cluster() {
+    let [mut first, _second, _third] = grown();
+    first.empty();
+    first.set("TOKEN", "new");
+    first.start();
+    first.ends_with("set `token = \"\"`");
+    first.set("TOKEN", "");
+    first.start();
+    assert_eq!(first.get("a").as_deref(), Some("1"));
+}
+
 #[test]
 fn a_copy_of_a_running_node_does_not_serve() {
     let [first] = grown();

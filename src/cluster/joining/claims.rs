@@ -7,7 +7,7 @@
 //! | the receiver | what follows |
 //! |---|---|
 //! | waits for its seeds | it asks the sender too ([`Claimants`]) |
-//! | is about to create a cluster | it waits to be refilled instead (`host::Callers`) |
+//! | is about to create a cluster | it waits to be refilled instead (`host::Callers`), or ends if only its token differs |
 //! | has created one while all others were down | it ends (`start/claimed.rs`) |
 
 use std::collections::BTreeSet;
@@ -78,14 +78,30 @@ impl Claim {
 
     /// Whether the claim is for this node of a cluster's config file, and comes from the cluster that the file describes.
     pub(super) fn is_for_founder(&self, config: &Config, me: NodeId, mine: &Affiliation) -> bool {
-        let has_layout = config.layout() == self.layout || config.adapted_to(&self.layout).is_some();
         let is_ours = |evidence: &Evidence| {
             evidence.claimed == me
                 && mine
                     .recognise(&evidence.affiliation, evidence.sender, Some(me))
                     .is_ok()
         };
-        has_layout && self.evidence.as_ref().map_or(mine.token.is_empty(), is_ours)
+        self.fits(config) && self.evidence.as_ref().map_or(mine.token.is_empty(), is_ours)
+    }
+
+    /// The sender's token, if only that keeps the claim from being for this node, which is a cluster by itself. Most likely the node's
+    /// machine was set up again, and `quorate init` has drawn a new token.
+    pub(super) fn other_token(&self, config: &Config, me: NodeId) -> Option<&str> {
+        let (claimed, token) = self
+            .evidence
+            .as_ref()
+            .map_or((me, ""), |it| (it.claimed, &it.affiliation.token));
+        let is_here = |node: &NodeSection| node.peer_address().eq_ignore_ascii_case(&self.address);
+        let is_meant =
+            claimed == me && self.fits(config) && matches!(&config.nodes[..], [only] if is_here(only));
+        (is_meant && token != config.cluster.token).then_some(token)
+    }
+
+    fn fits(&self, config: &Config) -> bool {
+        config.layout() == self.layout || config.adapted_to(&self.layout).is_some()
     }
 
     /// Whether the claim comes from the cluster that a node with this token and these seeds is to join.

@@ -62,6 +62,11 @@ pub enum JoinError {
         "{address} belongs to a cluster with another `token` than this node's config has. Correct `token`, or join a node of that cluster"
     )]
     Token { address: String },
+    #[error(
+        "the data directory is empty, and {address} knows this address as the first node of its cluster, which has another token. To \
+         return to that cluster, set `token = {token:?}`. To create a new one, give this node another peer address"
+    )]
+    Claimed { address: String, token: String },
     #[error("{address} refuses this node: {why}")]
     Refused { address: String, why: String },
     #[error("cannot use the data directory: {0}")]

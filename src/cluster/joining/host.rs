@@ -11,6 +11,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use super::claims::Claim;
+use super::error::JoinError;
 use super::remembered::{Joined, section_of};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -36,6 +37,8 @@ struct Calls {
     members: BTreeMap<NodeId, (u128, Member)>,
     /// The last claim on this node, and when it came.
     claim: Option<(Claim, Instant)>,
+    /// The sender of a claim that would be for this node if it had that token.
+    other_token: Option<(String, String)>,
 }
 
 impl Callers {
@@ -55,6 +58,8 @@ impl Callers {
                 if claim.is_for_founder(&config, me, &dialling.affiliation()) {
                     dialling.trust(claim.cluster_id);
                     calls.claim = Some((claim, Instant::now()));
+                } else if let Some(token) = claim.other_token(&config, me) {
+                    calls.other_token = Some((claim.sender.clone(), token.to_owned()));
                 }
             } else if let Ok(request) = Request::decode(&request)
                 // Nodes announce themselves at the addresses of all members. Only a claim tells a lone node that it is meant as the founder.
@@ -85,6 +90,14 @@ impl Callers {
             .claim
             .as_ref()
             .map(|(claim, at)| (*at, claim.sender.clone()))
+    }
+
+    /// Fails if a cluster has called this node as its first one, but has another token.
+    pub(crate) fn check_token(&self) -> Result<(), JoinError> {
+        let other = self.0.lock().other_token.clone();
+        other.map_or(Ok(()), |(address, token)| {
+            Err(JoinError::Claimed { address, token })
+        })
     }
 
     /// Adds those of this cluster to a map, so that they are asked for the newest one.

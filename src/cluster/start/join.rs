@@ -115,6 +115,9 @@ pub(crate) async fn identify(
     let limit = Instant::now() + MEET;
     let (mut listens_until, mut told) = (Instant::now() + listening_time(config), false);
     let identity = loop {
+        callers
+            .check_token()
+            .map_err(|e| StartError::Raft(e.to_string()))?;
         if let Some((at, sender)) = callers.last_claim() {
             listens_until = listens_until.max(at + BETWEEN_CLAIMS);
             if !std::mem::replace(&mut told, true) {
