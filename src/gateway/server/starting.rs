@@ -159,8 +159,8 @@ impl Starting {
             None => "the node is reading its data".into(),
             Some(links) if links.missing().is_empty() => "the node is loading its data".into(),
             Some(links) => format!(
-                "the node is waiting for peers to bootstrap or join a cluster: {}. If all of them were removed from the cluster, join this \
-                 machine as a new node (`quorate init node`)",
+                "the node is waiting for peers to bootstrap or join a cluster: {}. A new cluster with a `token` begins only when all of its \
+                 nodes run. If the cluster exists and all of these were removed, join this machine as a new node (`quorate init node`)",
                 list(&links.missing())
             ),
         }
