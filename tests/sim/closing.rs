@@ -3,6 +3,7 @@
 //! a session that ends too early lets such a copy run again.
 
 use std::cell::RefCell;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -16,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 use turmoil::net::TcpStream;
 
-use crate::client::{Client, number};
+use crate::client::{Client, number, text};
 use crate::history::Shared;
 use crate::profile::{Profile, Scenario};
 use crate::verify::ask;
@@ -24,8 +25,12 @@ use crate::world::{World, client_address, gateways};
 
 const CLIENTS: u64 = 9;
 const SILENCE: Duration = Duration::from_secs(3);
+/// Short, so that clients keep coming while a node stands still.
+const GREETING: Duration = Duration::from_millis(50);
 /// Longer than a client takes to go on at another node and quit.
 const HELD_UP: Duration = Duration::from_millis(700);
+const BEFORE_PAUSE: Duration = Duration::from_secs(1);
+const HOME_PAUSED: Duration = Duration::from_millis(2800);
 const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2]))";
 
 struct Link(TcpStream, Vec<u8>);
@@ -33,10 +38,14 @@ struct Link(TcpStream, Vec<u8>);
 impl Link {
     async fn open(rng: &mut SmallRng) -> Option<Link> {
         let nodes = gateways();
-        let connecting = TcpStream::connect(nodes[rng.random_range(0..nodes.len())]);
+        Link::to(nodes[rng.random_range(0..nodes.len())]).await
+    }
+
+    async fn to(node: SocketAddr) -> Option<Link> {
+        let connecting = TcpStream::connect(node);
         let mut link = Link(timeout(SILENCE, connecting).await.ok()?.ok()?, Vec::new());
         link.0.write_all(HELLO).await.ok()?;
-        link.receive().await?;
+        timeout(GREETING, link.receive()).await.ok()??;
         Some(link)
     }
 
@@ -102,6 +111,42 @@ async fn visit(session: u64, rng: &mut SmallRng, history: &Shared) -> String {
     }
 }
 
+/// How many jobs a gateway has forwarded without getting an answer.
+async fn unanswered_at(node: SocketAddr) -> String {
+    let info = text(&ask(&mut Client::new(node), &["INFO", "quorate"]).await).expect("a text");
+    let count = info
+        .lines()
+        .find_map(|line| Some(line.split_once("looked_up=")?.1));
+    count.expect("INFO has the figure").to_owned()
+}
+
+/// Writes before the home stands still, and quits afterwards. If its gateway has got no answer to some job meanwhile, that may have been this
+/// one. Such a job runs late only if the home has its links back at just the right moment, so the client sends the late copy itself.
+async fn outlast_the_pause(node: SocketAddr, history: Shared) -> Option<()> {
+    let (mut kept, mut link) = (Resumable::new(1), Link::to(node).await?);
+    let before = unanswered_at(node).await;
+    kept.step(&pipeline(&format!("EVAL {SCRIPT} 2 aside outlasting")));
+    let first = link.step(&kept.resume()).await?;
+    kept.accept(&first);
+    let (write, copy) = (kept.step(b""), kept.resume());
+    let written = link.step(&write).await?;
+    kept.accept(&written);
+    sleep(2 * BEFORE_PAUSE + HOME_PAUSED).await;
+    if kept.replies() != "1" || unanswered_at(node).await == before {
+        return None;
+    }
+    link.step(&kept.step(&pipeline("QUIT"))).await?;
+    sleep(HELD_UP).await;
+    Link::to(node).await?.step(&copy).await;
+    let count = number(&ask(&mut Client::new(node), &["GET", "outlasting"]).await);
+    assert!(
+        count == Some(1),
+        "not exactly once: a late copy has left the count at {count:?}"
+    );
+    history.count("sessions that outlast a pause");
+    Some(())
+}
+
 impl Profile {
     pub fn draw_closing(seed: u64, rng: &mut SmallRng) -> Profile {
         Profile {
@@ -137,9 +182,17 @@ impl World<'_> {
         }
         // The leader of the hot key's shard is its home.
         let first_home = self.preferred(GroupId::Shard(0));
-        self.run_for(Duration::from_secs(1));
-        self.with_paused(first_home, |world| world.run_for(Duration::from_millis(2800)));
-        self.run_for(Duration::from_millis(1500));
+        let (beside, history) = (
+            client_address((first_home + 1) % self.hosts.len()),
+            Rc::clone(&self.history),
+        );
+        self.sim.client("outlasting", async move {
+            outlast_the_pause(beside, history).await;
+            Ok(())
+        });
+        self.run_for(BEFORE_PAUSE);
+        self.with_paused(first_home, |world| world.run_for(HOME_PAUSED));
+        self.run_for(Duration::from_millis(2200));
         self.sim.client("counting", async move {
             let keys = visits.borrow().clone();
             let words: Vec<&str> = std::iter::once("MGET")

@@ -780,7 +780,11 @@ fn resumable_connections_run_each_write_once() {
 #[ignore = "extended suite"]
 fn no_copy_of_a_step_runs_after_its_session_has_ended() {
     if let Some((all, seeds)) = run_all(&OF_CLOSES) {
-        check_rare(&OF_CLOSES, (&all, seeds), &["steps held up", "sessions ended"]);
+        check_rare(
+            &OF_CLOSES,
+            (&all, seeds),
+            &["steps held up", "sessions ended", "sessions that outlast a pause"],
+        );
     }
 }
 
