@@ -2,7 +2,7 @@
 
     python3 -m benches.operations.short_connections target/release/quorate
 
-Each connection increments a counter and quits. Exits with 1 if memory or snapshots have grown by more than a tenth between the first tenth
+Each connection increments a counter and quits. Exits with 1 if memory at rest or snapshots have grown by more than a tenth between the first tenth
 of the connections and the last one, if a counter is wrong, or if a write or an unused id has no definite outcome after a node was killed.
 """
 
@@ -20,6 +20,7 @@ from benches.harness.resumable import Resumable
 
 SHARDS, CLIENTS, GROWTH_MAX = 4, 64, 1.1
 CONNECTIONS_AT_FAILOVER = 100
+PURGED_BYTES, PURGED_SECONDS, ALLOCATOR_SECONDS = 64 << 10, 120, 10
 
 
 def ask(port: int, line: str) -> bytes:
@@ -45,14 +46,34 @@ def visit(cluster: Cluster, counts: list[int], each: int) -> None:
         list(pool.map(client, range(CLIENTS)))
 
 
-def measure(cluster: Cluster) -> tuple[int, int]:
-    """Return the resident memory of node 1, and the size of its snapshots."""
-    resident = re.search(rb"used_memory_rss:(\d+)", ask(cluster.port, "INFO memory"))
-    saved = ask(cluster.port, "SAVE")
-    if resident is None or saved != b"+OK":
-        raise RuntimeError(f"node 1 tells no memory or can't save: {saved!r}")
-    page = ask_admin(cluster.ports[2])
-    return int(resident[1]), sum(int(float(size)) for size in re.findall(rb"^quorate_snapshot_size_bytes\S* (\S+)", page, re.MULTILINE))
+def measure(cluster: Cluster) -> tuple[int, int, int]:
+    """Return node 1's resident memory under load and at rest, and the size of its snapshots.
+
+    The first depends on how much log there is since the last snapshot, so only the second can be compared.
+    """
+    loaded = resident(cluster)
+    if (saved := ask(cluster.port, "SAVE")) != b"+OK":
+        raise RuntimeError(f"node 1 can't save: {saved!r}")
+    end = time.monotonic() + PURGED_SECONDS
+    while metric(cluster, "quorate_log_size_bytes") > PURGED_BYTES:
+        if time.monotonic() > end:
+            raise RuntimeError("node 1 keeps its log after a snapshot")
+        time.sleep(1)
+    time.sleep(ALLOCATOR_SECONDS)
+    return loaded, resident(cluster), metric(cluster, "quorate_snapshot_size_bytes")
+
+
+def resident(cluster: Cluster) -> int:
+    found = re.search(rb"used_memory_rss:(\d+)", ask(cluster.port, "INFO memory"))
+    if found is None:
+        raise RuntimeError("node 1 tells no memory")
+    return int(found[1])
+
+
+def metric(cluster: Cluster, name: str) -> int:
+    """Return the sum over node 1's groups."""
+    values = re.findall(rb"^%b\S* (\S+)" % name.encode(), ask_admin(cluster.ports[2]), re.MULTILINE)
+    return sum(int(float(value)) for value in values)
 
 
 def ask_admin(port: int) -> bytes:
@@ -72,8 +93,10 @@ def main() -> None:
             began, before = time.monotonic(), sum(counts)
             visit(cluster, counts, (total - before + CLIENTS - 1) // CLIENTS)
             rate = (sum(counts) - before) / (time.monotonic() - began)
-            sizes.append(measure(cluster))
-            print(f"{sum(counts)} connections, {rate:.0f} a second: {sizes[-1][0] >> 10} KiB resident, {sizes[-1][1] >> 10} KiB of snapshots", flush=True)
+            loaded, at_rest, snapshots = measure(cluster)
+            sizes.append((at_rest, snapshots))
+            memory = f"{loaded >> 10} KiB resident under load and {at_rest >> 10} KiB at rest"
+            print(f"{sum(counts)} connections, {rate:.0f} a second: {memory}, {snapshots >> 10} KiB of snapshots", flush=True)
         threading.Timer(0.5, cluster.nodes[2].kill).start()
         visit(cluster, counts, CONNECTIONS_AT_FAILOVER)
         status = ask(cluster.port, f"TXN STATUS {os.urandom(16).hex()}-1").decode()

@@ -103,6 +103,10 @@ impl GroupLog {
                     self.evicted = self.evicted.saturating_sub(1);
                     self.first += 1;
                 }
+                // A log of small entries has megabytes of slots before each snapshot.
+                if self.slots.len() < self.slots.capacity() / 4 {
+                    self.slots.shrink_to(2 * self.slots.len());
+                }
                 self.purged = Some((upto, id));
             }
             Record::Vote { vote, .. } => self.vote = Some(vote),
@@ -363,5 +367,17 @@ mod tests {
         assert_eq!(logs.recall(1, 1, read), Ok(Some(entries[0].clone())));
         assert_eq!((logs.resident, logs.bytes()), (6, 6));
         assert_eq!(logs.recall(1, 3, none), Ok(None));
+    }
+
+    #[test]
+    fn a_purged_log_gives_back_the_memory_of_its_slots() {
+        let mut log = GroupLog::default();
+        log.append(1, vec![Bytes::new(); 10_000]);
+        log.take(Record::Purge {
+            group: 1,
+            upto: 9990,
+            id: Bytes::new(),
+        });
+        assert!(log.slots.len() == 10 && log.slots.capacity() < 100);
     }
 }
