@@ -7,7 +7,7 @@ use quorate_base::{AttemptId, GroupId, TxnId};
 use quorate_machine::{Body, Decide, Decision, Finish, Machine, Prepared, Read, ReadOutcome, Request, Seen};
 use quorate_txn::{Answer, Coordinator, Effect, Query, Txn};
 
-use super::batches::commits::abort;
+use super::batches::commits::withdrawal;
 use super::message::{Decider, Message, OpId, Waiter};
 use super::workload::Kind;
 use super::world::World;
@@ -412,7 +412,7 @@ impl World {
                     told: decide.acknowledged,
                 };
                 let mut request = match by {
-                    Decider::Gateway(_) => abort(decide.txn, below),
+                    Decider::Gateway(_) => withdrawal(decide.txn, below),
                     _ => Request::anonymous(Body::Decide(decide)),
                 };
                 request.below = below;

@@ -4,7 +4,9 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Reply, RequestId, Result};
-use quorate_machine::{Body, Condition, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of};
+use quorate_machine::{
+    Body, Condition, Decide, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of,
+};
 use quorate_txn::{Answer, Commit, Number, Part, Txn, Work};
 
 use super::gateway::Gateway;
@@ -29,8 +31,19 @@ pub fn with_watermark(body: Body, below: u64) -> Request {
     }
 }
 
-/// The request that logs an abort under a number, unless it has an outcome.
-pub fn abort(txn: RequestId, below: u64) -> Request {
+/// The request with which a leader decides that a transaction is aborted, unless it has an outcome.
+pub fn abort(txn: RequestId) -> Request {
+    Request::anonymous(Body::Decide(Box::new(Decide {
+        txn,
+        deadline: 0,
+        decision: Decision::Abort,
+        refused: None,
+        acknowledged: false,
+    })))
+}
+
+/// The request with which a gateway logs an abort under a number, unless that has an outcome or is finished.
+pub fn withdrawal(txn: RequestId, below: u64) -> Request {
     Request {
         id: Some(txn),
         ..with_watermark(Body::Withdraw, below)
@@ -172,7 +185,10 @@ impl World {
 
     /// Logs an abort under a number. Returns the recorded replies if it is committed instead.
     pub async fn settle(self: &Rc<Self>, number: Number) -> Result<Option<Replies>> {
-        let (request, until) = (abort(number.id, number.below), self.now() + self.profile.timeout);
+        let (request, until) = (
+            withdrawal(number.id, number.below),
+            self.now() + self.profile.timeout,
+        );
         let is_decision = |response: &Response| matches!(response, Response::Decision(_));
         match self.ask(number.coordinator, request, until, is_decision).await {
             Some(Response::Decision(Decision::Commit { participants, .. })) => {

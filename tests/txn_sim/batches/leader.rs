@@ -220,7 +220,7 @@ impl World {
             (Some(decision), _) => Some(decision),
             (None, Query::Abort) => Some(Decision::Abort),
             (None, Query::Pending) => None,
-            (None, Query::Unknown) => match self.ask(leader.group, abort(txn, 0), 0, |_| true).await? {
+            (None, Query::Unknown) => match self.ask(leader.group, abort(txn), 0, |_| true).await? {
                 Response::Decision(decision) => Some(decision),
                 _ => None,
             },
