@@ -40,7 +40,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} can't serve its clients"
           description: "The node runs, but is drained because it is sick, or finds leaders for less than half of the shards. /health/ready says why."
-          runbook: docs/operating.md#monitoring
+          runbook: docs/monitoring.md#health-checks
 
       # A node in a crash loop is reported only while it runs, so short gaps are bridged.
       - alert: QuorateNodeSick
@@ -104,7 +104,7 @@ groups:
         annotations:
           summary: "p99 fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "Each write waits for the disks of a majority. One slow disk of three does little harm, two slow down all writes."
-          runbook: docs/operating.md#slow-writes
+          runbook: docs/runbook.md#slow-writes
 
       - alert: QuorateSlowCommits
         expr: >-
@@ -115,7 +115,7 @@ groups:
         annotations:
           summary: "p99 commit latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: "A majority's disks or the network are slow, or the node's CPUs are busy."
-          runbook: docs/operating.md#slow-writes
+          runbook: docs/runbook.md#slow-writes
 
       - alert: QuorateSlowLink
         expr: quorate_peer_round_trip_seconds > 0.1 and quorate_peer_linked == 1
@@ -155,7 +155,7 @@ groups:
         annotations:
           summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
           description: "Writes are refused when less than quorate_disk_reserve_bytes are free, and the disk is close to that."
-          runbook: docs/operating.md#disk-space
+          runbook: docs/planning.md#disk-space
 
       - alert: QuorateMemoryRefusesWrites
         # The errors also tell of keys that may be evicted, but can't be now.
@@ -168,7 +168,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is out of memory and refuses writes"
           description: "Keys have reached maxmemory on a node, or its machine is nearly out of memory, and the policy evicts nothing."
-          runbook: docs/operating.md#memory
+          runbook: docs/planning.md#memory
 
       - alert: QuorateSessionsRefused
         expr: quorate_sessions_bytes > quorate_sessions_limit_bytes
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90% of its machine's memory"
           description: "The node will soon refuse writes or evict keys, or be OOM-killed."
-          runbook: docs/operating.md#memory
+          runbook: docs/planning.md#memory
 
       - alert: QuorateReplicaBehind
         expr: max by (job, group, replica) (quorate_replica_lag_entries) > 1000
@@ -198,7 +198,7 @@ groups:
         annotations:
           summary: "Node {{ $labels.replica }} is {{ $value }} log entries behind in {{ $labels.group }}"
           description: "It is down, its disk or network is slow, or it is being refilled. Until it has caught up, the group survives one failure fewer."
-          runbook: docs/operating.md#replace-a-lost-node
+          runbook: docs/nodes.md#replace-a-lost-node
 
       - alert: QuorateManyElections
         expr: increase(quorate_elections_total[1h]) > on (job, instance) 10 * count by (job, instance) (quorate_term)
@@ -207,7 +207,7 @@ groups:
         annotations:
           summary: "Frequent leader elections in the groups of {{ $labels.instance }}"
           description: "Each election stalls writes for up to a second. Connections are dropping, or nodes are so busy that heartbeats time out."
-          runbook: docs/operating.md#slow-writes
+          runbook: docs/runbook.md#slow-writes
 
       - alert: QuorateClockOff
         expr: quorate_clock_off_seconds != 0
@@ -217,7 +217,7 @@ groups:
         annotations:
           summary: "The clock of {{ $labels.instance }} is {{ $value }} s off"
           description: "The node leads no groups until its clock is right, so the others have more to do."
-          runbook: docs/operating.md#clocks
+          runbook: docs/clocks.md#wrong-clocks
 
       - alert: QuorateLogTimeAhead
         expr: quorate_log_time_ahead_seconds > 0
@@ -285,7 +285,7 @@ groups:
         annotations:
           summary: "A replica move or slot migration has been running for {{ $value | humanizeDuration }}"
           description: "`quorate plan` shows what it is waiting for. The group stays available."
-          runbook: docs/operating.md#lists-of-nodes-and-plans-for-scripts
+          runbook: docs/nodes.md#lists-of-nodes-and-plans-for-scripts
 
       - alert: QuorateFeedBehind
         expr: max by (job, feed, db) (quorate_feed_lag_seconds) > 30 or max by (job, feed, db) (quorate_feed_ended) == 1
