@@ -1,7 +1,7 @@
-"""Measure the hit ratio of Quorate and of Valkey or Redis by `maxmemory`, and draw the diagram in docs/memory.md.
+"""Measure the hit ratio of Quorate and of Valkey or Redis by `maxmemory`, and draw a diagram of it.
 
     cargo build --release
-    python3 -m benches.capacity.hit_ratio target/release/quorate --peer valkey-server --draw docs/hits.svg   # needs matplotlib
+    python3 -m benches.capacity.hit_ratio target/release/quorate --peer valkey-server --draw hits.svg   # needs matplotlib
 
 A client reads keys of a workload of benches/capacity/policies.py, and sets those that are missing to 100 bytes with an expiry. Only the second half
 of the requests counts. With three nodes, it uses them in turns.

@@ -1,4 +1,4 @@
-"""Measure the memory that items take on one Quorate node and on Valkey or Redis, and print the table of docs/memory.md.
+"""Measure the memory that items take on one Quorate node and on Valkey or Redis, and print a table.
 
     cargo build --release
     python3 -m benches.capacity.memory target/release/quorate --peer valkey-server
