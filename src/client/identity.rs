@@ -4,6 +4,8 @@
 //! `HELLO CLUSTER-ID`, which needs no login. The first answer at a given address decides which cluster is meant. This guards against
 //! mistakes; only TLS guards against a server that lies.
 //!
+//! The client and the tools must therefore open all connections through `Identity::connect`.
+//!
 //! Nodes before release 0.3.0 tell their cluster only in `INFO`, after the login. They are asked that way unless the cluster is known to have
 //! no such nodes. If the user may not run `INFO`, they are used only at the given addresses.
 

@@ -38,6 +38,28 @@
 //!
 //! Not here: the clients' protocols, sessions and connection commands (`gateway/`); what a log entry does to the
 //! state (`machine/`); the rules of two-phase commit (`txn/`).
+//!
+//! # Threads
+//!
+//! A node's tasks share one tokio runtime, with one thread or a pool (`config/threads.rs`). Further threads are the flusher, one that
+//! writes a snapshot, one that frees large values, one that measures throttling, sled's, and tokio's for scripts and for reading files. In
+//! a pool any two tasks may run at the same moment. These rules hold for all layers:
+//!
+//! - **Leave long work to another thread** (`host/elsewhere.rs`). A thread that is busy for longer than an election timeout loses its
+//!   leaders. Work is long if its estimate exceeds `LONG_WORK_ITEMS`: by the arguments for planning and encoding, and also by the sizes of
+//!   the values for execution (`machine/commands/work.rs`). Large answers to other nodes are encoded there, too. Replies to clients are
+//!   encoded in pieces, and other tasks run in between (`gateway/session/bursts.rs`).
+//! - **Leave files to a blocking thread** (`quorate_host::blocking`), and hold no lock during I/O that a task needs.
+//!   `tests/architecture/file_io.rs` checks the first by name, so add each new function that waits for a disk to its list.
+//! - **Never hold a group's state for long.** A long read or log entry works on a copy that shares keys and values, and an entry's copy
+//!   then replaces the state (`machine/fork.rs`). So any task may look at a state at any time.
+//! - **Publish a state before you wake those who wait for it** (`raft/state/shared.rs`, `raft/reader.rs`).
+//! - **Check and act under one lock** (`gateway/connections/pause.rs`, `gateway/connections/clients.rs`, `cluster/settings.rs`,
+//!   `cluster/tracking/mod.rs`).
+//! - **Close a queue before you tell its users** that no answer will come (`raft/links/link.rs`).
+//! - **Begin a link's messages in their order** (`cluster/rpc/incoming.rs`) before you spawn tasks for them.
+//! - **Take locks in this order:** wait queues, followers of tracking → a group's state → its lease; tracking's table → an inbox; all
+//!   clients → one client's `seen` → its signal. Take the journal's mirror while you hold none of these.
 
 #![warn(unreachable_pub)]
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.

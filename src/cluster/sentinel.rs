@@ -5,6 +5,8 @@
 //!
 //! Some clients ask the nodes in turn, so these have to agree, also one that was away. Each has a table of hosts in its memory, and answers
 //! what most tables say.
+//!
+//! The tables aren't replicated, since a wrong answer costs only a reconnect.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,6 @@
 //! `shards = "auto"`. Like a number, it describes how a cluster is created. A node of a cluster that exists takes that one's number.
+//!
+//! It finds that number in the layout in its data directory or, if that is empty, in the layout of the first peer that has a cluster.
 
 use std::fmt;
 

@@ -17,6 +17,8 @@
 //! The journal is a sequence of frames. A frame holds records of many groups and takes one sync. The log that
 //! a group's records add up to is kept in memory ([`GroupLog`]), so Raft seldom reads from disk.
 //!
+//! The journal isn't in sled, which would wake its seven I/O threads at every flush.
+//!
 //! This layer doesn't interpret what it stores: entries, votes and log ids are opaque bytes, and only log
 //! indexes are numbers.
 

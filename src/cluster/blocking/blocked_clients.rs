@@ -5,6 +5,9 @@
 //! command like any other. So a client that dies takes no element with it. Until then, the leader holds back
 //! writes that would take the client's element (`raft/precedence.rs`). When the leader changes, clients join the
 //! queues of the next one, in the order in which they began to wait.
+//!
+//! Queues in the replicated state would save a round. But they would pop elements for clients that are gone, since only the gateway knows
+//! whether a client lives.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

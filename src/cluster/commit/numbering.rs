@@ -1,6 +1,9 @@
 //! Numbers the writes that a gateway forwards, so that they can be retried, and tells each group which numbers
 //! are finished.
 //!
+//! A gateway has a separate session with each group. So an id names the one group that can execute the request, and only that group has to
+//! be asked for the outcome.
+//!
 //! A group keeps the replies to all numbers from the oldest open one on. A request with an unknown outcome
 //! stays open for long, so the gateway starts a new session when its oldest open number is
 //! [`SESSION_NUMBERS_MAX`] behind. Open numbers of the old session stay valid.

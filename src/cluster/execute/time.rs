@@ -4,6 +4,9 @@
 //! Usually all nodes agree on the time. They differ by small skews, and by larger ones while only two clocks are known (`raft/clocks.rs`). A
 //! batch has one time, so if the leaders of its shards disagree, it takes the latest.
 //!
+//! A deadline counts from the later of the wall clock and replicated time. Otherwise, after a leader's clock was ahead, each new deadline
+//! would have passed already.
+//!
 //! Groups without a replica here are asked for their time. After their leader's clock was ahead, they would otherwise refuse all
 //! transactions of this gateway as late, until the clocks have caught up.
 

@@ -1,4 +1,7 @@
 //! Brings together what the replicas of a shard know about the uses of its keys.
+//!
+//! Any replica answers reads, so each has its own record of them in memory. Uses are also reported through the log and kept in snapshots,
+//! but digests leave them out.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

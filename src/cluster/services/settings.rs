@@ -5,7 +5,8 @@
 //!  a node that has missed that ─▶ asks the nodes with the group's replicas, once a second and with each new link
 //! ```
 //!
-//! A node also keeps its copy on disk (`start/following.rs`), so its replicas start with the settings that it had.
+//! A node also keeps its copy on disk (`start/following.rs`), so its replicas start with the settings that it had. Otherwise it
+//! could evict keys by the limits of its config file before it reaches a leader.
 
 use std::sync::Arc;
 use std::time::Duration;

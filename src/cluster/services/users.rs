@@ -1,4 +1,6 @@
 //! Reads and changes the users, which the first coordinator's group stores.
+//!
+//! Every request is checked at its gateway, which can't ask a leader each time. So each node has a copy (`cluster/rpc/known_users.rs`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

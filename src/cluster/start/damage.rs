@@ -1,5 +1,8 @@
 //! Repairs a node whose data directory is damaged. If healthy peers have a quorum of each of its groups, it sets its files aside, and goes
 //! on as a node whose disk was emptied (`join.rs`). Otherwise it changes nothing, since it may have the last copy of some keys.
+//!
+//! Damage is what no crash could have caused: missing or corrupt frames before the last one, a journal that ends before its watermark, a
+//! voter without a watermark, and a snapshot with a wrong checksum.
 
 use std::collections::BTreeMap;
 use std::io;

@@ -11,6 +11,8 @@
 //! logged, and the next digest may tell. If all answer and no majority agrees, nobody knows which state is right, and
 //! all stop.
 //!
+//! These digests are updated at each write. Only `QUORATE DIGEST` also finds a value that has changed in memory without one.
+//!
 //! While a group doesn't change, it logs no digests. Not here: repair. A restart repairs what was wrong only in
 //! memory. What is wrong on disk is repaired by deleting the data directory.
 

@@ -10,6 +10,8 @@
 //! A key's *ledger* is a list of its lent elements, in the order of their pops. It has the key's name in a hidden database
 //! ([`LEDGERS`]), so snapshots, digests and moves of slots treat it like a key. Commands name only the key, whose lock covers the ledger.
 //! Gateways never read a ledger, so a confirmation fails no condition.
+//!
+//! Ledgers are replicated because a loan must outlive its gateway.
 
 use std::collections::BTreeSet;
 

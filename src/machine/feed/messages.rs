@@ -1,5 +1,7 @@
 //! Captures the messages of `PUBLISH` and `SPUBLISH` for Redis replicas. They follow the changes of their transaction, as changes whose name
 //! is the channel. Other feeds and standbys don't get them.
+//!
+//! Redis replicas get only what is in the logs. So while their feed exists, gateways commit plain messages too.
 
 use bytes::Bytes;
 

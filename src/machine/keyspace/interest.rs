@@ -1,5 +1,7 @@
 //! Records writes that this node wants to hear of: of keys that blocking commands wait for, of keys that clients cache, and keyspace
 //! events. It isn't part of the replicated state. Replicas differ in it, and digests and snapshots leave it out.
+//!
+//! Events couldn't be replicated state, because nodes learn of the setting for them at different moments.
 
 use std::collections::{BTreeMap, BTreeSet};
 

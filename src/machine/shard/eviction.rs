@@ -7,6 +7,8 @@
 //!
 //! Protected keys are no candidates (`keyspace/evictable.rs`). A candidate that becomes a lock gets a new version, so it stays, too. Keys
 //! that a transaction has locked are never evicted, and neither are intents and reply tables.
+//!
+//! Refusals go through the log too, because the retry of an executed request must get its reply, and not a refusal.
 
 use bytes::Bytes;
 

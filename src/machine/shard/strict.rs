@@ -1,5 +1,8 @@
 //! Strict transactions (`MULTI STRICT`): if a command fails, none of the transaction's commands has an effect. In plain transactions, as
 //! in Redis, the other commands are executed.
+//!
+//! In a cross-shard transaction, that shard also votes no for good, which aborts the other shards' parts. If a watched key has changed on
+//! one shard and a command fails on another, the client hears of whichever came first.
 
 use serde::{Deserialize, Serialize};
 

@@ -2,6 +2,8 @@
 //!
 //! Gateways and coordinators repeat requests that get no answer, so later entries may have copies. The state machine refuses those like any
 //! request that arrives after its withdrawal. The substitute follows from the skipped entry alone, whatever else a replica's log has.
+//!
+//! All releases must compute the same substitute, or their replicas would differ.
 
 use std::io;
 

@@ -6,6 +6,9 @@
 //! ```
 //!
 //! The probes run at the same time, so a node that is slow or dead affects all of them alike, and causes no detour.
+//!
+//! Moving leaders away from a bad link wouldn't be enough, since messages, invalidations and changes of users go between all pairs of
+//! nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

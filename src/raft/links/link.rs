@@ -6,6 +6,8 @@
 //! ```
 //!
 //! Calls have ids, by which answers find their callers. If a queue is full, calls are refused instead of waiting (`link/calls.rs`).
+//!
+//! TLS and the proofs of a secret sit below a link, in the `Network` that it uses.
 
 mod calls;
 mod connection;

@@ -175,7 +175,7 @@ impl Network {
     /// Sends appends without waiting for the answers to earlier ones, and returns the answers in their order.
     ///
     /// openraft takes an answer as one to all requests that end at the same log id, also to those that the peer has yet to receive. So its
-    /// read index and its leases must not be used (`tests/sim/late.rs`).
+    /// read index and its leases must not be used: a deposed leader could answer a read (`tests/sim/late.rs`).
     fn send_appends<S>(&self, input: S) -> BoxStream<'_, Rpc<AppendResult<TypeConfig>>>
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,

@@ -1,5 +1,7 @@
 //! Changes a group's members step by step. [`Group::change_members`] looks at what the log has and takes the next step from there, so any
 //! leader can go on where an earlier one has stopped.
+//!
+//! A change of voters is finished, never undone: two leaders that ended the same joint configuration differently could split the group.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

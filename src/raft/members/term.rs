@@ -8,6 +8,8 @@
 //!  ─▶ follows leaders from that vote on ─▶ votes as if its log had that entry (`past.rs`)
 //! ```
 //!
+//! A replica that moves to a node and finds no vote there does the same, since it may have been there before the disk was lost.
+//!
 //! It would not be enough to ask a majority of the other voters for their terms. Of five voters, the one that isn't asked may be a
 //! candidate that has this node's forgotten vote, and whose request reaches another voter only after that has answered. The new entry ends
 //! every such candidacy: one that began before the disk was lost has a log without the entry, and no candidate wins a later term without a

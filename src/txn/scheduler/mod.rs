@@ -7,6 +7,9 @@
 //!   └─────────────────────────────────────────────────────────────────────────────────────────────┘
 //! ```
 //!
+//! Most of a commit's cost is fixed, so all jobs that can start form batches at once. Under load these are large, and on an idle node a job
+//! is a batch of one. Slow scripts and writes of all keys run alone.
+//!
 //! # Why batching is correct
 //!
 //! Clients must not be able to tell a batch from its jobs running one after another. The jobs of a batch were all sent before it began, and

@@ -9,6 +9,9 @@
 //!
 //! The pause is for keys whose slots are closed: they can't be written for the moment in which they change hands. It also lets
 //! blocked clients go first (`machine/shard/yielding.rs`).
+//!
+//! A retry still runs only once. A recorded reply travels with its slot, and a request whose keys have several slots is recorded by the
+//! coordinator that its number names (`txn/moved.rs`, `txn/layout.rs`).
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! Several shards are read as of one moment in two rounds: the first reads replies and versions, and the second checks the versions. If
 //! none has changed, all replies were valid between the end of the first round and the start of the second.
+//!
+//! For an absent key, the second round also checks that it wasn't created and deleted in between. If the keys keep changing, the read takes
+//! locks like a write (`machine/unrecorded.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

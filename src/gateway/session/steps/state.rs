@@ -1,5 +1,7 @@
 //! What a client keeps so that another node can continue its connection. It is encoded as requests: one with the numbers, to which a
 //! later release may append, and then the commands that restore the session.
+//!
+//! This state is at the client because the client outlives the gateway, and because reads need no log entry that way.
 
 use bytes::{Bytes, BytesMut};
 

@@ -1,5 +1,7 @@
 //! Spreads the groups over several connections to a peer, because one task does all system calls, TLS and decoding of a connection.
 //!
+//! Raft calls, reads, writes and transactions take their group's connection. All other calls take the first one.
+//!
 //! Only the first connection decides whether the peer is linked. While a further one is missing, its groups use the first. Their calls can
 //! overtake each other at that change, so calls that depend on their order name no group, and always use the first.
 
