@@ -30,6 +30,19 @@ impl Router {
         }
     }
 
+    /// Makes the known map the newest one, by a linearizable read. An unchanged map isn't sent.
+    pub(crate) async fn confirm_map(&self, deadline: Instant) -> Result<()> {
+        let (home, known) = (GroupId::Coordinator(0), self.map());
+        let request = PeerRequest::Read(Read::Map(known.get().epoch));
+        match self.ask(home, &request, deadline).await {
+            Ok(PeerReply::Seen(Seen::Map(Some(newer)))) => drop(known.learn(*newer)),
+            Ok(PeerReply::Seen(Seen::Map(None))) => {}
+            Ok(other) => return Err(unexpected(&other)),
+            Err(error) => return Err(Error::Unavailable(format!("{home} does not answer: {error}"))),
+        }
+        Ok(())
+    }
+
     /// Whether a group has refused a request only because it doesn't follow the map's rules yet. For a moment after the start of a cluster
     /// or the end of an upgrade, that is so, and this node's map may be as far behind. Boxed, since this calls its caller.
     pub(super) fn follows_soon<'a>(&'a self, ask: &'a PeerRequest, limit: Instant) -> BoxFuture<'a, bool> {

@@ -30,10 +30,8 @@ use tokio::time::Instant;
 
 use crate::commit::settling::withdraw;
 use crate::execute::planner::Planner;
-use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
-use crate::upkeep::rules::HOME;
 use quorate_base::{Error, GroupId, RequestId, Result, TxnId, gateway_of};
 use quorate_machine::{Decision, Fate, Read, Refusal, Response, Seen};
 
@@ -176,14 +174,7 @@ impl OutcomeLookup {
         if asked.len() == 1 {
             return Ok(Vec::new());
         }
-        let known = self.router.map();
-        let request = PeerRequest::Read(Read::Map(known.get().epoch));
-        match self.router.ask(HOME, &request, deadline).await {
-            Ok(PeerReply::Seen(Seen::Map(Some(newer)))) => drop(known.learn(*newer)),
-            Ok(PeerReply::Seen(Seen::Map(None))) => {}
-            Ok(other) => return Err(unexpected(&other)),
-            Err(error) => return Err(Error::Unavailable(format!("{HOME} does not answer: {error}"))),
-        }
+        self.router.confirm_map(deadline).await?;
         let mut others = self.executors(id);
         others.retain(|group| !asked.contains(group));
         Ok(others)

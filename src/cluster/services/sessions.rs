@@ -6,7 +6,9 @@
 //!
 //! **Upgrades.** Under earlier rules sessions have no owners, and the first step of a resumable connection may write. A request that was
 //! recorded that way must be found if it is repeated just after the upgrade has become final. So for [`INHERITED_MS`] a gateway asks all
-//! groups whether they know a number, and treats it as before if one does.
+//! groups whether they know a number, and treats it as before if one does. The opposite order needs care too: nodes hear of
+//! the new rules at different times, and one that hasn't yet must find a request that another has recorded with its owner. So it asks the
+//! first coordinator before it relies on the earlier rules ([`ClientSessions::have_owners`]).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -112,10 +114,22 @@ impl ClientSessions {
         }
     }
 
-    /// Whether sessions end and have owners. They do once an upgrade is final.
+    /// Whether sessions end. They do once this node has heard that an upgrade is final.
     #[must_use]
     pub fn can_end(&self) -> bool {
         self.planner.agreed_rules() >= Rules::LASTING_SESSIONS
+    }
+
+    /// Whether any node may have given sessions their owners by now.
+    ///
+    /// # Errors
+    /// The upgrade isn't known to be final, and the first coordinator doesn't answer.
+    pub(super) async fn have_owners(&self, deadline: Instant) -> Result<bool> {
+        if self.can_end() || mutant::is(Mutant::UpgradeNotConfirmed) {
+            return Ok(self.can_end());
+        }
+        Box::pin(self.router.confirm_map(deadline)).await?;
+        Ok(Rules::from(self.router.map().get().version) >= Rules::LASTING_SESSIONS)
     }
 
     /// The live sessions of the replicas here, and their memory.
@@ -146,13 +160,16 @@ impl ClientSessions {
     /// The id under which the cluster records a request that `owner` has numbered as `named`.
     ///
     /// # Errors
-    /// The session is new and there is no room for it, or a group doesn't answer just after an upgrade. This copy has no effect then.
+    /// The session is new and there is no room for it, or a group doesn't answer around the end of an upgrade. This copy has no effect then.
     pub async fn admit(&self, named: RequestId, owner: SessionOwner) -> Result<RequestId> {
-        if !self.can_end() {
-            return Ok(named);
-        }
         let session = owner.session(named.session);
-        if session != named.session && self.is_inherited(named).await? {
+        let follows_earlier_rules = if session == named.session {
+            !self.can_end()
+        } else {
+            let deadline = Instant::now() + self.planner.request_timeout();
+            !self.have_owners(deadline).await? || self.is_inherited(named).await?
+        };
+        if follows_earlier_rules {
             return Ok(named);
         }
         let is_known = |group: &Group| group.peek(|machine| machine.has_session(session));
