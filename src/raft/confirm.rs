@@ -312,6 +312,7 @@ mod tests {
                 layout: String::new(),
                 reads: String::new(),
                 threads: 1,
+                election_min: Duration::ZERO,
             });
             links.set_dispatch(Arc::new(Peer { silent: node == 3 }));
             links.start(Listener::Tcp(listener));

@@ -466,6 +466,7 @@ mod tests {
             layout: String::new(),
             reads: String::new(),
             threads: 1,
+            election_min: Duration::ZERO,
         });
         let asked: Arc<Mutex<Vec<Request>>> = Arc::default();
         let (answers, noted) = (Mutex::new(answers.into_iter()), Arc::clone(&asked));

@@ -100,6 +100,7 @@ fn new_links(config: &Arc<Config>, node: NodeId, network: Arc<dyn Network>) -> L
         layout: config.layout(),
         reads: config.reads(),
         threads: config.threads_of(node),
+        election_min: Duration::from_millis(config.timeouts.election_min_ms),
     });
     links.set_token(&config.cluster.token);
     let config = Arc::clone(config);

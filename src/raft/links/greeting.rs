@@ -182,6 +182,7 @@ mod tests {
                 layout: String::new(),
                 reads: String::new(),
                 threads: 1,
+                election_min: Duration::ZERO,
             });
             links.start(Listener::Tcp(listener));
             links

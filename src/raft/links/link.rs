@@ -57,6 +57,8 @@ pub struct LinkOptions {
     pub reads: String,
     /// The number of threads that run this node's tasks.
     pub threads: usize,
+    /// A connection that is silent for less than this doesn't count as broken, since that would start an election (`failover.rs`).
+    pub election_min: Duration,
 }
 
 /// What a node knows of its cluster's data.

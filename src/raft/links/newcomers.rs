@@ -273,6 +273,7 @@ mod tests {
             layout: String::new(),
             reads: String::new(),
             threads: 1,
+            election_min: Duration::ZERO,
         })
     }
 

@@ -175,6 +175,7 @@ mod tests {
             layout: String::new(),
             reads: String::new(),
             threads: 1,
+            election_min: std::time::Duration::ZERO,
         });
         links.start(Listener::Tcp(listener));
         links

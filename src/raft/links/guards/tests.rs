@@ -100,6 +100,7 @@ impl Replica {
             layout: String::new(),
             reads: String::new(),
             threads: 1,
+            election_min: Duration::ZERO,
         });
         let groups = Groups::new(&links, snapshots.clone(), false);
         let confirmer = Confirmer::start(links.clone(), TIMEOUT);

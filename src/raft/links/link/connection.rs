@@ -1,8 +1,8 @@
 //! Serves one TCP connection to a peer: writes the queued messages, and passes on the calls and answers that arrive.
 //!
-//! A node that has nothing to send sends an empty frame every [`BEAT`]. After [`SILENCE`] without any frame, a connection counts as broken.
-//! TCP alone would take minutes to notice that packets are lost. Meanwhile calls would be sent, and leadership transferred, to a node that
-//! can't be reached.
+//! A node that has nothing to send sends an empty frame every [`BEAT`]. After [`SILENCE`] without any frame, or the election timeout if
+//! that is longer, a connection counts as broken. TCP alone would take minutes to notice that packets are lost. Meanwhile calls would be
+//! sent, and leadership transferred, to a node that can't be reached.
 //!
 //! Calls are passed on in the order of their arrival: each is polled once before the next one is read. A long one arrives with its last
 //! piece (`framing.rs`).
@@ -158,11 +158,12 @@ impl Links {
     ) -> io::Result<()> {
         let mut incoming = Incoming::default();
         let mut long: Option<JoinHandle<()>> = None;
+        let silence = SILENCE.max(self.inner.options.election_min);
         loop {
             // Most frames are in the buffer already, and need no timer.
             let heard = match futures::poll!(frames.next()) {
                 Poll::Ready(frame) => Ok(frame),
-                Poll::Pending => tokio::time::timeout(SILENCE, frames.next()).await,
+                Poll::Pending => tokio::time::timeout(silence, frames.next()).await,
             };
             let Some(frame) = heard.map_err(|_| io::ErrorKind::TimedOut)? else {
                 return Ok(());

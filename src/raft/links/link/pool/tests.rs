@@ -44,6 +44,7 @@ async fn pair(threads: [usize; 2]) -> [Links; 2] {
             layout: String::new(),
             reads: String::new(),
             threads: threads[node as usize - 1],
+            election_min: std::time::Duration::ZERO,
         });
         links.set_dispatch(Arc::new(TaskIds));
         links.start(Listener::Tcp(listener));
