@@ -7,10 +7,11 @@ use quorate::gateway::catalogue::command;
 use quorate::gateway::catalogue::facts;
 use quorate::machine::gateway_commands::Listed;
 use quorate::resp::{Protocol, encode};
-use quorate::testing::Cluster;
 
 use test_support::redis::{Connection, Server};
 use test_support::resp::{Reply, read_reply, render};
+
+use crate::in_process;
 
 /// Commands whose arity differs from Redis's, and the argument that Quorate adds.
 const KNOWN: &[(&str, &str)] = &[
@@ -295,7 +296,7 @@ fn command_has_the_errors_and_filters_of_redis() {
 
 #[test]
 fn every_described_subcommand_exists() {
-    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let cluster = in_process::start(1, 1);
     let mut node = Connection::open(cluster.addrs()[0], Protocol::Resp3);
     let mut all = BTreeMap::new();
     rows(ours(&words("COMMAND")), &mut all);

@@ -6,6 +6,9 @@ use std::time::Duration;
 use quorate::testing::Cluster;
 use redis::cluster::{ClusterClient, ClusterConnection};
 use redis::{Commands, ConnectionLike, ErrorKind, RedisResult};
+use test_support::elections::allow_elections;
+
+use crate::in_process;
 
 const THREADS: usize = 4;
 const ROUNDS: usize = 25;
@@ -13,7 +16,7 @@ const ROUNDS: usize = 25;
 const FAILURES: usize = 400;
 const REST: Duration = Duration::from_millis(50);
 
-static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::start(3, 4).expect("the cluster starts"));
+static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| in_process::start(3, 4));
 
 fn connect(node: usize, resp3: bool) -> redis::Connection {
     let address = CLUSTER.addrs()[node];
@@ -169,12 +172,12 @@ fn write_and_read(client: &ClusterClient, when: &str) {
 
 #[test]
 fn a_client_in_cluster_mode_goes_on_without_its_first_node() {
-    let started = Cluster::start_with(3, 4, |config| {
+    allow_elections();
+    let mut cluster = in_process::start_with(3, 4, |config| {
         for node in &mut config.nodes {
             node.redis_cluster = node.memcached.take(); // a free port
         }
     });
-    let mut cluster = started.expect("the cluster starts");
     let ports = cluster
         .config()
         .nodes

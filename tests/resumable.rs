@@ -6,6 +6,7 @@ use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate::base::slot::slot_of;
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::resumable::{Frame, HELLO, Resumable, pipeline};
 use test_support::wait::eventually;
@@ -161,6 +162,7 @@ fn check(replies: &str, pattern: &str) {
 
 #[test]
 fn a_step_that_is_repeated_at_another_node_runs_once() {
+    allow_elections();
     let nodes = Nodes::start(|text| text);
     each_kind_of_step(&nodes);
     open_transactions_and_watches(&nodes);
@@ -177,6 +179,7 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
 
 #[test]
 fn a_connection_keeps_its_state_and_gains_no_rights() {
+    allow_elections();
     let nodes = Nodes::start(|text| text);
     restored_state(&nodes);
     tracking_and_subscribers(&nodes);

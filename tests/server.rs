@@ -5,6 +5,7 @@ mod backups;
 mod client;
 mod commands;
 mod golden;
+mod in_process;
 mod memcached;
 mod mission;
 mod redis_crate;

@@ -5,3 +5,4 @@ mod cluster;
 mod command_info;
 mod differential;
 mod dump;
+mod in_process;

@@ -23,6 +23,7 @@ pub mod script;
 // For tests of real processes.
 pub mod admin_port;
 pub mod deadline;
+pub mod elections;
 pub mod nodes;
 pub mod resumable;
 pub mod shell;

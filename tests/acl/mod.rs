@@ -24,13 +24,13 @@ mod trial;
 use std::env;
 use std::time::{Duration, Instant};
 
-use quorate::testing::Cluster;
-
 use drawn::Draw;
 use examples::EXAMPLES;
 use meaning::Meaning;
 use test_support::redis::Server;
 use trial::{Trial, words};
+
+use crate::in_process;
 
 /// The test stops after so many differences.
 const DIFFERENCES_MAX: usize = 10;
@@ -44,7 +44,7 @@ fn users_may_do_the_same_as_in_redis() {
     let Some(server) = Server::start() else {
         return;
     };
-    let cluster = Cluster::start(3, 2).expect("a cluster");
+    let cluster = in_process::start(3, 2);
     let meaning = Meaning::of(server.addr);
     let mut trial = Trial::new(server.addr, cluster.addrs(), &meaning);
     let mut differences = Vec::new();

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::client::{Client, Error, blocking};
-use quorate::testing::Cluster;
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::timeout;
 
 use crate::client::{run, until};
+use crate::in_process;
 
 const PREFIX: &str = "\0quorate-lease:";
 const GRACE: Duration = Duration::from_secs(600);
@@ -19,7 +19,7 @@ const LONG: Duration = Duration::from_secs(300);
 const SHORT: Duration = Duration::from_millis(50);
 
 fn with_client(test: impl AsyncFnOnce(Client)) {
-    let cluster = Cluster::start(1, 1).expect("the cluster starts");
+    let cluster = in_process::start(1, 1);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         timeout(LONG / 5, test(client)).await.expect("nobody hangs");
@@ -192,7 +192,7 @@ fn bad_times_are_refused() {
 
 #[test]
 fn only_errors_absent_rows_and_markers_are_not_cached() {
-    let cluster = Cluster::start(1, 1).expect("the cluster starts");
+    let cluster = in_process::start(1, 1);
     let client = blocking::Client::connect(&cluster.addrs()).expect("connects");
     for loaded in [Err("no database"), Ok(None), Ok(Some(Bytes::from(PREFIX)))] {
         assert_eq!(

@@ -13,7 +13,9 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use quorate::client::{Client, Error, Frame};
-use quorate::testing::Cluster;
+use test_support::elections::allow_elections;
+
+use crate::in_process;
 
 fn run<T>(test: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -39,7 +41,7 @@ async fn until<T: Clone + std::fmt::Debug>(
 
 #[test]
 fn a_repeated_request_is_answered_again_and_not_executed() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     run(async {
         let nodes = cluster.addrs();
         for (seq, request) in [
@@ -75,7 +77,7 @@ fn a_repeated_request_is_answered_again_and_not_executed() {
 #[test]
 #[ignore = "extended suite"]
 fn a_transaction_is_retried_after_conflicts_up_to_a_limit() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         let other = Client::connect(&cluster.addrs()).await.expect("connects");
@@ -118,7 +120,8 @@ fn a_transaction_is_retried_after_conflicts_up_to_a_limit() {
 #[test]
 #[ignore = "extended suite"]
 fn an_expired_key_stays_expired_when_clocks_go_back_and_leaders_change() {
-    let mut cluster = Cluster::start(3, 4).expect("the cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start(3, 4);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         client
@@ -156,7 +159,7 @@ fn an_expired_key_stays_expired_when_clocks_go_back_and_leaders_change() {
 
 #[test]
 fn exec_returns_null_if_a_watched_key_has_expired() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         client
@@ -184,8 +187,8 @@ fn exec_returns_null_if_a_watched_key_has_expired() {
 #[test]
 #[ignore = "extended suite"]
 fn replicas_are_equal_at_equal_indexes() {
-    let mut cluster = Cluster::start_with(3, 4, |config| config.limits.snapshot_log_bytes = 1 << 16)
-        .expect("the cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start_with(3, 4, |config| config.limits.snapshot_log_bytes = 1 << 16);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         for round in 0..40 {
@@ -235,7 +238,7 @@ fn replicas_are_equal_at_equal_indexes() {
 
 #[test]
 fn a_strict_transaction_with_an_error_is_rolled_back_and_not_retried() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         client.set("text", "no number").await.expect("writes");
@@ -260,7 +263,7 @@ fn a_strict_transaction_with_an_error_is_rolled_back_and_not_retried() {
 
 #[test]
 fn clients_of_different_databases_share_no_keys() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     run(async {
         let first = Client::connect(&cluster.addrs()).await.expect("connects");
         let second = first.select(1).await.expect("there is a database 1");
@@ -289,7 +292,7 @@ fn clients_of_different_databases_share_no_keys() {
 
 #[test]
 fn the_examples_run_to_their_end() {
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     let nodes: Vec<String> = cluster.addrs().iter().map(ToString::to_string).collect();
     let programs = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples");
     let started = ["shop", "jobs", "orders", "rate_limiter", "leader"].map(|name| {
@@ -317,7 +320,7 @@ fn the_examples_run_to_their_end() {
 fn numbered_calls_that_arrive_together_are_executed_once() {
     use std::io::{Read, Write};
 
-    let cluster = Cluster::start(3, 4).expect("the cluster starts");
+    let cluster = in_process::start(3, 4);
     let calls = (1..=50).map(|number| format!("QUORATE CALL abc {number} 1 INCR call:{}\r\n", number % 10));
     let mut requests = calls.collect::<Vec<_>>().concat();
     requests += "QUORATE CALL abc 1 2 INCR k\r\nQUORATE CALL abc 51 1 PING\r\nQUORATE CALL abc 51 1 INCR\r\n";

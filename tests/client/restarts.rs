@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use quorate::client::Client;
-use quorate::testing::Cluster;
+use test_support::elections::allow_elections;
 use tokio::task::JoinSet;
 
 use super::{run, until};
+use crate::in_process;
 
 /// A mix of reads, writes, scripts and cross-shard transactions. `#` stands for the number of a client.
 const REQUESTS: [&str; 5] = [
@@ -30,7 +31,8 @@ async fn repeat(client: Client, request: String, replies: Arc<AtomicUsize>) {
 #[test]
 #[ignore = "extended suite"]
 fn a_node_that_is_killed_during_transactions_starts_again() {
-    let mut cluster = Cluster::start(1, 4).expect("the cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start(1, 4);
     for _ in 0..5 {
         run(async {
             let (mut clients, replies) = (JoinSet::new(), Arc::new(AtomicUsize::new(0)));

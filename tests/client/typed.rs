@@ -12,8 +12,9 @@ use quorate::client::{
 use quorate::testing::Cluster;
 
 use crate::client::{run, until};
+use crate::in_process;
 
-pub static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| Cluster::start(3, 4).expect("the cluster starts"));
+pub static CLUSTER: LazyLock<Cluster> = LazyLock::new(|| in_process::start(3, 4));
 
 async fn connect() -> Client {
     Client::connect(&CLUSTER.addrs()).await.expect("connects")

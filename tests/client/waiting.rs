@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::client::{Client, Delivered, Heard, Messages, Popped};
-use quorate::testing::Cluster;
+use test_support::elections::allow_elections;
 use tokio::time::timeout;
 
 use crate::client::run;
+use crate::in_process;
 
 /// The next entry has this number.
 #[track_caller]
@@ -30,7 +31,8 @@ async fn next_message(messages: &mut Messages) -> Result<Heard, quorate::client:
 
 #[test]
 fn a_subscriber_hears_of_a_gap_when_another_node_is_lost() {
-    let mut cluster = Cluster::start(3, 1).expect("the cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start(3, 1);
     run(async {
         let client = Client::connect(&cluster.addrs()[..1]).await.expect("connects");
         let far = Client::connect(&cluster.addrs()[2..]).await.expect("connects");
@@ -48,7 +50,8 @@ fn a_subscriber_hears_of_a_gap_when_another_node_is_lost() {
 
 #[test]
 fn those_who_wait_go_on_when_their_node_is_lost() {
-    let mut cluster = Cluster::start(3, 1).expect("the cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start(3, 1);
     run(async {
         let client = Client::connect(&cluster.addrs()).await.expect("connects");
         let others = Client::connect(&cluster.addrs()[1..]).await.expect("connects");

@@ -161,7 +161,7 @@ def main():
     passed = failed = 0
     for kind, begin in (("redis-py", lambda nodes, _: RedisPy(nodes)), ("ioredis", IoRedis)):
         with tempfile.TemporaryDirectory() as name:
-            nodes, run = Nodes(pathlib.Path(name), with_short_timeouts), None
+            nodes, run = Nodes(pathlib.Path(name), with_short_timeouts, kills=True), None
             begun = time.monotonic()
             try:
                 run = begin(nodes, pathlib.Path(name))

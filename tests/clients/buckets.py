@@ -18,8 +18,8 @@ import tempfile
 
 import redis
 
-from support.dev import Cluster
 from support.expect import equal
+from support.nodes import Nodes
 from support.s3 import KEY, SECRET, Relay, Server
 
 # One shard needs a multipart upload, and the others don't.
@@ -37,10 +37,10 @@ class Setup:
         self.bucket.mkdir(parents=True)
         self.server = self.serve()
         self.relay = Relay(self.server.port)
-        cluster = Cluster(self.binary, self.dir)
-        stack.callback(cluster.stop)
-        cluster.wait_until_ready()
-        self.address, self.client = f"127.0.0.1:{cluster.base}", redis.Redis("127.0.0.1", cluster.base)
+        nodes = Nodes(self.dir)
+        stack.callback(nodes.stop)
+        stack.callback(nodes.terminate)
+        self.address, self.client = f"127.0.0.1:{nodes.ports[0]}", redis.Redis("127.0.0.1", nodes.ports[0])
         for key, value in DATA.items():
             self.client.set(key, value)
 

@@ -155,7 +155,7 @@ def main():
     passed = failed = 0
     for name, begin in (("redis-py", RedisPy), ("ioredis", IoRedis)):
         with tempfile.TemporaryDirectory() as folder:
-            nodes, run = Nodes(pathlib.Path(folder), with_cluster_ports), None
+            nodes, run = Nodes(pathlib.Path(folder), with_cluster_ports, kills=True), None
             try:
                 run = begin(cluster_ports(nodes), pathlib.Path(folder))
                 through_kills(nodes, run)

@@ -216,7 +216,7 @@ def main():
         folder = pathlib.Path(name)
         browser = Browser(folder)
         try:
-            nodes = Nodes(folder)
+            nodes = Nodes(folder, kills=True)
             try:
                 page = Page(nodes, browser)
                 for test in TESTS:

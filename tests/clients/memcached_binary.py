@@ -20,7 +20,7 @@ import pylibmc
 import redis
 
 from support import npm
-from support.dev import NODES, Cluster
+from support.nodes import NODES, Nodes, with_memcached
 
 SCRIPT = pathlib.Path(__file__).resolve().parent / "support/memjs.mjs"
 TIMEOUT_SECONDS = 60
@@ -84,23 +84,20 @@ def main():
             command = [node, SCRIPT, f"127.0.0.1:{port}"]
             subprocess.run(command, cwd=folder, env=env, check=True, timeout=TIMEOUT_SECONDS)
 
-        cluster = Cluster(os.environ.get("QUORATE_BIN", "target/debug/quorate"), folder)
+        nodes = Nodes(pathlib.Path(folder), with_memcached)
         try:
-            cluster.wait_until_ready()
             for number in range(NODES):
                 for test in (libmemcached, python_binary_memcached, memjs):
                     try:
-                        test(cluster.base + 300 + number, redis.Redis(port=cluster.base + (number + 1) % NODES))
+                        test(nodes.memcached_ports[number], redis.Redis(port=nodes.ports[(number + 1) % NODES]))
                         passed += 1
                     except Exception:
                         failed += 1
                         print(f"FAILED {test.__name__} on node {number + 1}")
                         traceback.print_exc(file=sys.stdout)
-            cluster.stop()
+            nodes.terminate()
         finally:
-            if cluster.process.poll() is None:
-                cluster.process.kill()
-                cluster.process.wait()
+            nodes.stop()
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0
 

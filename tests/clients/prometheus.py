@@ -51,7 +51,7 @@ class Monitored:
     """A cluster, and a Prometheus server that scrapes it each second."""
 
     def __init__(self, folder):
-        self.nodes = Nodes(folder)
+        self.nodes = Nodes(folder, kills=True)
         self.process = None
         try:
             self.admin = [int(port) for port in re.findall(r'(?m)^admin\s*=\s*"127\.0\.0\.1:(\d+)"', self.nodes.config.read_text())]

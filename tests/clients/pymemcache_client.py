@@ -3,12 +3,12 @@
 
     QUORATE_BIN=target/debug/quorate python tests/clients/pymemcache_client.py
 
-Starts `quorate dev --nodes 3 --shards 4` on free ports and runs every test on each node. The last line is "N passed, M failed"; the
-exit code is 1 if M > 0. Needs the packages `pymemcache` and `redis`.
+Each test runs on every node. The last line is "N passed, M failed"; the exit code is 1 if M > 0.
+Needs the packages `pymemcache` and `redis`.
 """
 
 import json
-import os
+import pathlib
 import sys
 import tempfile
 import threading
@@ -21,7 +21,7 @@ from pymemcache.client.hash import HashClient
 from pymemcache.client.retrying import RetryingClient
 from pymemcache.exceptions import MemcacheClientError, MemcacheServerError, MemcacheUnknownCommandError
 
-from support.dev import NODES, Cluster
+from support.nodes import NODES, Nodes, with_memcached
 from support.wait import wait_until
 
 THREADS = 4
@@ -31,10 +31,10 @@ INCREMENTS = 50
 class Node:
     """The memcached addresses of a node and of all nodes, and a Redis client of the next node."""
 
-    def __init__(self, base, number):
-        self.address = ("127.0.0.1", base + 300 + number)
-        self.all = [("127.0.0.1", base + 300 + n) for n in range(NODES)]
-        self.redis = redis.Redis(port=base + (number + 1) % NODES, decode_responses=False)
+    def __init__(self, nodes, number):
+        self.all = [("127.0.0.1", port) for port in nodes.memcached_ports]
+        self.address = self.all[number]
+        self.redis = redis.Redis(port=nodes.ports[(number + 1) % NODES], decode_responses=False)
 
     def client(self, **options):
         return Client(self.address, default_noreply=False, timeout=20, connect_timeout=20, **options)
@@ -229,26 +229,22 @@ def errors_have_the_types_of_pymemcache(node):
 
 
 def main():
-    binary = os.environ.get("QUORATE_BIN", "target/debug/quorate")
     passed = failed = 0
     with tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(binary, folder)
+        nodes = Nodes(pathlib.Path(folder), with_memcached)
         try:
-            cluster.wait_until_ready()
             for number in range(NODES):
                 for function in TESTS:
                     try:
-                        function(Node(cluster.base, number))
+                        function(Node(nodes, number))
                         passed += 1
                     except Exception:
                         failed += 1
                         print(f"FAILED {function.__name__} on node {number + 1}")
                         traceback.print_exc(file=sys.stdout)
-            cluster.stop()
+            nodes.terminate()
         finally:
-            if cluster.process.poll() is None:
-                cluster.process.kill()
-                cluster.process.wait()
+            nodes.stop()
     print(f"{passed} passed, {failed} failed")
     return 1 if failed else 0
 

@@ -196,7 +196,7 @@ def main():
     args = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)
-        nodes = Redis(folder) if args.redis else Nodes(folder)
+        nodes = Redis(folder) if args.redis else Nodes(folder, kills=True)
         try:
             wrong = Life(args, nodes, folder).run()
         finally:

@@ -3,17 +3,14 @@
 
     QUORATE_BIN=target/debug/quorate python tests/clients/redis_py.py
 
-Starts `quorate dev --nodes 3 --shards 4` on free ports and runs every test on each node, in RESP2 and in RESP3. Then it stops the cluster
-by SIGTERM, which must exit with 0. The tests of several databases are in support/databases.py. The last line is "N passed, M failed"; the
-exit code is 1 if M > 0.
+Each test runs on every node, in RESP2 and in RESP3. Then SIGTERM stops the nodes, which must exit with 0. The tests of several databases
+are in support/databases.py. The last line is "N passed, M failed"; the exit code is 1 if M > 0.
 
 The assertions also hold for Redis 7.0, except for the newer commands: one Redis server that listens on three ports passes them.
 """
 
-import os
-import queue
+import pathlib
 import signal
-import subprocess
 import sys
 import tempfile
 import threading
@@ -27,12 +24,8 @@ from redis.exceptions import ExecAbortError, ResponseError, WatchError
 
 from support import databases
 from support.expect import equal, in_threads, raises
-from support.ports import free_base_port
+from support.nodes import NODES, Nodes
 
-NODES = 3
-SHARDS = 4
-READY_SECONDS = 60
-STOP_SECONDS = 30
 REPLY_SECONDS = 20
 THREADS = 4
 INCREMENTS = 100
@@ -43,64 +36,11 @@ SPREAD = [f"spread:{i}" for i in range(24)]
 # ------------------------------------------------------------------------------------------------------- the cluster
 
 
-class Cluster:
-    def __init__(self, binary, folder):
-        self.base = free_base_port(NODES)
-        self.log_path = os.path.join(folder, "stderr.log")
-        self.lines = queue.Queue()
-        self.seen = []
-        command = [binary, "dev", "--base-port", str(self.base), "--data-dir", os.path.join(folder, "data")]
-        command += ["--nodes", str(NODES), "--shards", str(SHARDS)]
-        print("+", *command, flush=True)
-        with open(self.log_path, "wb") as log:
-            self.process = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=log, text=True, errors="replace"
-            )
-        threading.Thread(target=self._read_lines, daemon=True).start()
-
-    def _read_lines(self):
-        # It reads on after the ready line: a full pipe would block the cluster.
-        for line in self.process.stdout:
-            self.lines.put(line.rstrip("\n"))
-        self.lines.put(None)
-
-    def wait_until_ready(self):
-        deadline = time.monotonic() + READY_SECONDS
-        while True:
-            try:
-                line = self.lines.get(timeout=max(0.0, deadline - time.monotonic()))
-            except queue.Empty:
-                raise RuntimeError(f"no ready line within {READY_SECONDS} s; stdout so far: {self.seen}") from None
-            if line is None:
-                raise RuntimeError(f"the cluster exited with {self.process.wait()} before it was ready; stdout: {self.seen}")
-            if line.startswith("ready"):
-                print(line, flush=True)
-                return
-            self.seen.append(line)
-
-    def stop(self):
-        """Sends SIGTERM and returns the exit code."""
-        self.process.send_signal(signal.SIGTERM)
-        try:
-            return self.process.wait(STOP_SECONDS)
-        except subprocess.TimeoutExpired:
-            raise AssertionError(f"still running {STOP_SECONDS} s after SIGTERM") from None
-
-    def kill_if_running(self):
-        if self.process.poll() is None:
-            self.process.kill()
-            self.process.wait()
-
-    def show_log(self):
-        with open(self.log_path, errors="replace") as log:
-            tail = log.readlines()[-60:]
-        if tail:
-            print("--- the end of the cluster's stderr:\n" + "".join(tail), end="", flush=True)
-
+class Cluster(Nodes):
     def client(self, node, protocol=2, **options):
         return redis.Redis(
             host="127.0.0.1",
-            port=self.base + node,
+            port=self.ports[node],
             protocol=protocol,
             decode_responses=True,
             socket_timeout=REPLY_SECONDS,
@@ -265,7 +205,7 @@ def test_the_client_cache_follows_writes_on_other_nodes(cluster, r, node, protoc
 
 
 def test_binary_values(cluster, r, node, protocol):
-    raw = redis.Redis(port=cluster.base + node, protocol=protocol, socket_timeout=REPLY_SECONDS)
+    raw = redis.Redis(port=cluster.ports[node], protocol=protocol, socket_timeout=REPLY_SECONDS)
     key, value = b"\x00\r\n\xff", bytes(range(256)) * 200
     equal(raw.set(key, value), True)
     equal(raw.get(key), value)
@@ -520,29 +460,24 @@ def main():
             r.flushall()
             test(cluster, r, node, protocol)
 
-    def stops_cleanly():
-        equal(cluster.stop(), 0)
-
     # When the caller sends SIGTERM, for example after a time limit, the cluster must end, too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     with tempfile.TemporaryDirectory(prefix="quorate-redis-py.") as folder:
-        cluster = Cluster(os.environ["QUORATE_BIN"], folder)
+        cluster = Cluster(pathlib.Path(folder))
         try:
-            attempt("becomes ready", cluster.wait_until_ready)
-            if not failed:
-                for test in on_each_node:
-                    for node in range(NODES):
-                        for protocol in (2, 3):
-                            name = f"{test.__name__} on node {node + 1}, RESP{protocol}"
-                            attempt(name, lambda test=test, node=node, p=protocol: on_node(test, node, p))
-                for test in tests:
-                    if test not in on_each_node:
-                        attempt(test.__name__, lambda test=test: test(cluster))
-                attempt("SIGTERM stops it with exit code 0", stops_cleanly)
+            for test in on_each_node:
+                for node in range(NODES):
+                    for protocol in (2, 3):
+                        name = f"{test.__name__} on node {node + 1}, RESP{protocol}"
+                        attempt(name, lambda test=test, node=node, p=protocol: on_node(test, node, p))
+            for test in tests:
+                if test not in on_each_node:
+                    attempt(test.__name__, lambda test=test: test(cluster))
+            attempt("SIGTERM stops it with exit code 0", cluster.terminate)
             if failed:
-                cluster.show_log()
+                cluster.print_logs()
         finally:
-            cluster.kill_if_running()
+            cluster.stop()
     for name in failed:
         print(f"FAILED {name}")
     print(f"{passed} passed, {len(failed)} failed")

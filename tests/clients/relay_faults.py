@@ -242,7 +242,7 @@ def measure(servers: Servers, transactions: int, victims: list[str], has_relay: 
 
 def main() -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    with Servers() as servers:
+    with Servers(kills=True) as servers:
         plain = measure(servers, 750, ["node1", "postgres"], has_relay=False)
         assert plain.lost and plain.stale, "the check misses what plain writes lose"
         victims = [victim for node in ("node1", "node2", "node3") for victim in ("relay", node, "relay", "postgres")]

@@ -62,7 +62,7 @@ def opens(archive, folder):
         data.extractall(folder, filter="data")
     for node in (1, 2, 3):
         (folder / f"quorate-data/node-{node}").rename(folder / f"data{node}")
-    nodes = Nodes(folder, lambda text: text.replace('# memcached = ', 'memcached = '))
+    nodes = Nodes(folder, lambda text: text.replace('# memcached = ', 'memcached = '), kills=True)
     try:
         first = check(nodes)
         for node in (1, 2, 3):

@@ -4,6 +4,7 @@
 use std::net::{Shutdown, SocketAddr};
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{Nodes, READY, free_port};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
@@ -72,6 +73,7 @@ fn give_up(mut clients: Vec<Client>) {
 
 #[test]
 fn writes_are_dropped_if_their_clients_give_up_without_a_quorum() {
+    allow_elections();
     let (mut nodes, memcached) = start();
     nodes.kill(2);
     nodes.kill(3);

@@ -11,6 +11,7 @@ use std::thread;
 
 use crate::cluster::load::{Load, REST_LIMIT, StopOnPanic, with_short_timeouts};
 use attempts::Client;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::within;
 
@@ -101,6 +102,7 @@ fn prepare(run: &Run) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn applications_lose_no_work_and_repeat_none_while_leaders_are_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(with_short_timeouts);
     assert_eq!(nodes.config.ring().shards(), 4);
     let run = Run::new(nodes.addresses());

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, words};
@@ -180,16 +181,19 @@ fn write_over(path: &Path) {
 
 #[test]
 fn truncated_files_are_repaired() {
+    allow_elections();
     repairs(&|file| cut_to(file, 0));
 }
 
 #[test]
 fn overwritten_files_are_repaired() {
+    allow_elections();
     repairs(&write_over);
 }
 
 #[test]
 fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
+    allow_elections();
     let mut nodes = TwoOfThree::with(|text| small_snapshots(&text)).nodes;
     nodes.kill(2);
     let file = nodes
@@ -209,6 +213,7 @@ fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
 
 #[test]
 fn the_only_copy_is_never_set_aside() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
     // A node keeps the map a moment after it has learned of it.
     eventually("the victim has kept the map", FULL, || {
@@ -231,6 +236,7 @@ fn the_only_copy_is_never_set_aside() {
 
 #[test]
 fn a_snapshot_that_is_damaged_at_rest_is_replaced() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("# scrub_ms = 21600000", "scrub_ms = 200"));
     let mut client = nodes.client(VICTIM);
     write_all(&mut client, 0);
@@ -252,6 +258,7 @@ fn a_snapshot_that_is_damaged_at_rest_is_replaced() {
 
 #[test]
 fn another_clusters_data_is_refused() {
+    allow_elections();
     let cluster = TwoOfThree::new();
     let mut stranger = Nodes::prepare_another(|text| text);
     stranger.start_all();
@@ -272,6 +279,7 @@ fn another_clusters_data_is_refused() {
 
 #[test]
 fn data_of_another_node_or_another_layout_is_refused() {
+    allow_elections();
     let mut cluster = TwoOfThree::new();
     let taken = cluster.nodes.node_dir(2);
     cluster.refuses(&taken, &[name(&taken), "another quorate uses it"]);
@@ -288,6 +296,7 @@ fn data_of_another_node_or_another_layout_is_refused() {
 
 #[test]
 fn a_node_whose_port_is_in_use_refuses_to_start() {
+    allow_elections();
     let cluster = TwoOfThree::new();
     let node = cluster.nodes.config.node(VICTIM).expect("it is there");
     for (what, address) in [
@@ -307,6 +316,7 @@ fn a_node_whose_port_is_in_use_refuses_to_start() {
 
 #[test]
 fn a_data_directory_that_cannot_be_written_is_refused() {
+    allow_elections();
     let mut cluster = TwoOfThree::new();
     let file = cluster.nodes.dir.path().join("file");
     fs::write(&file, "").expect("a file can be written");

@@ -3,6 +3,7 @@
 use std::net::Shutdown;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wait::now;
@@ -342,6 +343,7 @@ fn blocking_commands_do_not_wait_in_multi_and_delay_later_pipelined_requests() {
 
 #[test]
 fn blocked_clients_keep_their_order_when_the_leader_is_killed() {
+    allow_elections();
     let mut nodes = start();
     let key = nodes.key_per_shard("k").remove(0);
     let leader = nodes.confirmed_leader(1, "shard-0");
@@ -374,6 +376,7 @@ fn blocked_clients_keep_their_order_when_the_leader_is_killed() {
 
 #[test]
 fn clients_of_a_killed_node_leave_the_wait_queues() {
+    allow_elections();
     let mut nodes = start();
     let key = nodes.key_per_shard("k").remove(0);
     let leader = nodes.confirmed_leader(1, "shard-0");

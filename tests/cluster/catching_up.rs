@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use test_support::admin_port::metric;
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, words};
@@ -49,6 +50,7 @@ fn wait_until_equal(nodes: &Nodes) {
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_whose_keys_were_all_replaced_catches_up_in_the_memory_of_one_copy() {
     const KEYS: usize = 150;
+    allow_elections();
     let peak_mib = |nodes: &Nodes| -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", nodes.pid(3))).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -86,6 +88,7 @@ fn a_node_whose_keys_were_all_replaced_catches_up_in_the_memory_of_one_copy() {
 
 #[test]
 fn while_a_snapshot_is_loaded_no_key_seems_absent() {
+    allow_elections();
     let mut nodes = prepare();
     let launch = Launch {
         env: vec![("FAILPOINTS".into(), "loads-snapshot=sleep(3000)".into())],

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use quorate::base::slot::{SLOTS, slot_of};
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, free_port};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
@@ -136,6 +137,7 @@ fn a_scan_of_all_masters_is_complete_although_a_leader_moves() {
 
 #[test]
 fn slots_show_live_nodes_before_and_after_a_nodes_death() {
+    allow_elections();
     let mut nodes = start();
     settled(&nodes, &NODES);
     let set = |nodes: &Nodes, node, key: &str| call(nodes, node, &["SET", key, key]);

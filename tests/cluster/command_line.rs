@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::members::quorate;
 use test_support::nodes::{Launch, NODES, Nodes};
 use test_support::wait::{eventually, now};
@@ -163,6 +164,7 @@ fn nodes_and_plan_list_the_same_for_people_and_tools_and_say_why_a_change_is_ref
 
 #[test]
 fn the_last_node_still_lists_the_others_and_refuses_changes() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("# request_ms = 10000", "request_ms = 5000"));
     settled(nodes.config_file().to_str().expect("a plain name"));
     let last = nodes.address(1).to_string();
@@ -277,6 +279,7 @@ fn runs_with_log(log: Stdio) {
 
 #[test]
 fn nodes_with_host_names_find_each_other_and_log_who_they_are_and_whom_they_miss() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text.replace("127.0.0.1:", "localhost:"));
     let own = nodes.dir.path().join("not/mounted");
     let launch = Launch {

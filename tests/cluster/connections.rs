@@ -7,11 +7,11 @@ use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 use std::time::Duration;
 
-use quorate::testing::Cluster;
-
 use test_support::admin_port::admin;
 use test_support::nodes::{Launch, Nodes};
 use test_support::wire::{Client, Reply, encode, words};
+
+use crate::in_process;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 /// More than the buffers of any socket hold.
@@ -51,7 +51,7 @@ fn write_before_reading(address: SocketAddr, request: &[u8], reply: &[u8]) {
 
 #[test]
 fn a_long_pipeline_may_be_written_before_any_reply_is_read() {
-    let cluster = Cluster::start(1, 2).expect("a node starts");
+    let cluster = in_process::start(1, 2);
     let value = "x".repeat(10_000);
     let address = cluster.addrs()[0];
     let mut client = Client::open(address).expect("the node is up");
@@ -177,7 +177,7 @@ fn kept_alive(port: u16) -> usize {
 
 #[test]
 fn tcp_keepalive_probes_idle_clients_unless_it_is_switched_off() {
-    let cluster = Cluster::start(1, 1).expect("a node starts");
+    let cluster = in_process::start(1, 1);
     let (redis, memcached) = (cluster.addrs()[0], cluster.memcached_addrs()[0]);
     let mut client = Client::open(redis).expect("the node is up");
     let setting = |client: &mut Client| match call(client, &["CONFIG", "GET", "tcp-keepalive"]) {
@@ -201,7 +201,7 @@ fn tcp_keepalive_probes_idle_clients_unless_it_is_switched_off() {
 
 #[test]
 fn after_a_refused_select_data_commands_fail_until_a_select_succeeds() {
-    let cluster = Cluster::start(1, 2).expect("a node starts");
+    let cluster = in_process::start(1, 2);
     let mut client = Client::open(cluster.addrs()[0]).expect("the node is up");
     let client = &mut client;
     ok(client, &["SET", "key", "1"]);
@@ -255,7 +255,7 @@ fn after_a_refused_select_data_commands_fail_until_a_select_succeeds() {
 #[test]
 fn a_pipeline_that_selects_databases_runs_at_once() {
     const KEYS: usize = 60;
-    let cluster = Cluster::start(1, 2).expect("a node starts");
+    let cluster = in_process::start(1, 2);
     let mut client = Client::open(cluster.addrs()[0]).expect("the node is up");
     // What runs together is one entry of the slow log.
     ok(&mut client, &["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
@@ -291,7 +291,7 @@ fn a_pipeline_that_selects_databases_runs_at_once() {
 #[test]
 fn a_transaction_with_too_many_commands_is_refused_as_a_whole() {
     const COMMANDS: usize = 100_000;
-    let cluster = Cluster::start(1, 2).expect("a node starts");
+    let cluster = in_process::start(1, 2);
     let mut client = Client::open(cluster.addrs()[0]).expect("the node is up");
     let increments = vec![vec!["INCR".to_string(), "number".into()]; COMMANDS];
     match client.multi(&increments).expect("the node is up") {
@@ -322,7 +322,7 @@ fn fields(line: &str) -> BTreeMap<String, String> {
 fn client_info_has_every_field_of_redis_with_true_values() {
     const REDIS: &str = "id addr laddr fd name age idle flags db sub psub ssub multi qbuf qbuf-free argv-mem multi-mem rbs rbp obl oll \
                          omem tot-mem events cmd user redir resp";
-    let cluster = Cluster::start(1, 1).expect("a node starts");
+    let cluster = in_process::start(1, 1);
     let address = cluster.addrs()[0];
     let mut client = Client::open(address).expect("the node is up");
     let own = fields(&call(&mut client, &["CLIENT", "INFO"]).text().expect("a text"));

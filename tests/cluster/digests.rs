@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
@@ -136,11 +137,13 @@ fn assert_the_broken_node_stops(broken: u64, leads: bool) {
 
 #[test]
 fn a_follower_that_has_lost_a_write_stops() {
+    allow_elections();
     assert_the_broken_node_stops(2, false);
 }
 
 #[test]
 fn a_leader_that_has_lost_a_write_stops() {
+    allow_elections();
     assert_the_broken_node_stops(1, true);
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, words};
@@ -53,6 +54,7 @@ fn check(client: &mut Client) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn disk_use_stays_bounded_under_overwrites() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         let small = text.replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 1048576");
         assert_ne!(small, text, "the shipped config has another default");

@@ -5,8 +5,11 @@ use std::time::Duration;
 
 use quorate::testing::Cluster;
 
+use test_support::elections::allow_elections;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
+
+use crate::in_process;
 
 const SCRIPT: &str = include_str!("events.script");
 /// How long an event may take to arrive.
@@ -108,7 +111,7 @@ impl Listener {
 
 /// Runs all commands. Returns a description of each whose events differ from Redis's.
 fn replay(shards: u16, listens_at: usize) -> Vec<String> {
-    let cluster = Cluster::start(3, shards).expect("a cluster starts");
+    let cluster = in_process::start(3, shards);
     let mut client = Client::open(cluster.addrs()[0]).expect("the node is up");
     let set = call(&mut client, &["CONFIG", "SET", "notify-keyspace-events", "KEAmn"]);
     assert!(set.is_ok(), "{set:?}");
@@ -167,7 +170,8 @@ fn on_several_shards_events_are_those_of_redis_in_any_order() {
 
 #[test]
 fn every_node_sends_each_enabled_event_once() {
-    let mut cluster = Cluster::start(3, 4).expect("a cluster starts");
+    allow_elections();
+    let mut cluster = in_process::start(3, 4);
     let mut client = Client::open(cluster.addrs()[0]).expect("the node is up");
     let mut listeners: Vec<Listener> = (1..3)
         .map(|node| Listener::open(&cluster, node, &["__key*__:*"]))

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::digests::assert_equal;
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -192,6 +193,7 @@ fn without_a_policy_what_needs_more_is_refused_until_there_is_room() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn only_keys_that_expire_go_and_when_there_are_none_it_is_refused() {
+    allow_elections();
     let mut nodes = start("volatile-ttl");
     let mut client = nodes.client(1);
     assert!(fill(&mut client, "lasting", 0..2000).iter().all(Reply::is_ok));
@@ -362,6 +364,7 @@ fn writes_go_on_while_a_lowered_limit_is_reached_and_a_value_above_the_limit_is_
 
 #[test]
 fn keys_that_were_read_at_a_node_that_is_gone_stay_after_a_restart_of_the_others() {
+    allow_elections();
     let mut nodes = start("allkeys-lru");
     let mut client = nodes.client(3);
     fill(&mut client, "hot", 0..300);

@@ -6,6 +6,7 @@ use std::time::Duration;
 use quorate::base::GroupId;
 use quorate::base::slot::slot_of;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Fate, Reply, words};
@@ -108,6 +109,7 @@ fn scripts(nodes: &Nodes) -> (Vec<Request>, Vec<(String, i64)>) {
 
 #[test]
 fn a_repeated_request_gets_its_first_reply_after_failover_and_full_restart() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (counters, mut requests) = requests(&nodes);
     let (scripts, left) = scripts(&nodes);
@@ -228,6 +230,7 @@ fn a_repeated_request_is_not_executed_even_if_it_would_touch_other_shards() {
 /// A retry is split by shard in another way than the first copy, or only one of them is computed. Restarted nodes know no earlier maps.
 #[test]
 fn a_repeated_request_gets_its_first_reply_after_its_slots_have_moved() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let tags = nodes.key_per_shard("stays");
     let moving = nodes.key_per_shard("moves").swap_remove(0);

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate::base::GroupId;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::{
     preferred, start_with_failing_leader, start_with_failpoint, wait_leading,
 };
@@ -225,52 +226,62 @@ fn participant_dies_at(point: &str, must_commit: bool) {
 
 #[test]
 fn a_transaction_is_atomic_if_the_coordinator_dies_before_staging_it() {
+    allow_elections();
     coordinator_dies_at("txn-unstaged", false);
 }
 
 /// The coordinator has heard no vote. The transaction is committed all the same if it is staged and all participants have prepared.
 #[test]
 fn a_transaction_is_atomic_if_the_coordinator_dies_after_sending_prepares() {
+    allow_elections();
     coordinator_dies_at("txn-prepares-sent", false);
 }
 
 #[test]
 fn a_transaction_commits_if_the_coordinator_dies_after_all_votes() {
+    allow_elections();
     coordinator_dies_at("txn-all-voted", true);
 }
 
 #[test]
 fn a_transaction_commits_if_the_coordinator_dies_after_logging_the_decision() {
+    allow_elections();
     coordinator_dies_at("txn-decision-logged", true);
 }
 
 #[test]
 fn a_transaction_commits_if_the_coordinator_dies_after_telling_one_participant() {
+    allow_elections();
     coordinator_dies_at("txn-half-told", true);
 }
 
 #[test]
 fn a_transaction_commits_if_the_coordinator_dies_before_recording_it() {
+    allow_elections();
     coordinator_dies_at("txn-unrecorded", true);
 }
 
 #[test]
 fn a_transaction_is_atomic_if_a_participant_dies_before_preparing() {
+    allow_elections();
     participant_dies_at("shard-prepare-asked", false);
 }
 
 #[test]
 fn a_transaction_is_atomic_if_a_participant_dies_after_preparing() {
+    allow_elections();
     participant_dies_at("shard-prepared", false);
 }
 
 #[test]
 fn a_transaction_commits_if_a_participant_dies_before_committing() {
+    allow_elections();
     participant_dies_at("shard-commit-asked", true);
 }
 
 #[test]
 fn a_transaction_commits_if_a_participant_dies_after_committing() {
+    allow_elections();
     participant_dies_at("shard-committed", true);
 }
 
@@ -308,17 +319,20 @@ fn gateway_dies_at(point: &str, must: Option<bool>) {
 
 #[test]
 fn a_transaction_is_not_executed_if_its_gateway_dies_on_receiving_it() {
+    allow_elections();
     gateway_dies_at("gateway-taken", Some(false));
 }
 
 /// The request may still be in the gateway's queue, so both outcomes are possible.
 #[test]
 fn a_transaction_is_atomic_if_its_gateway_dies_after_handing_it_over() {
+    allow_elections();
     gateway_dies_at("gateway-handed-over", None);
 }
 
 #[test]
 fn a_transaction_commits_if_its_gateway_dies_before_replying() {
+    allow_elections();
     gateway_dies_at("gateway-answered", Some(true));
 }
 
@@ -355,11 +369,13 @@ fn outcome_is_asked_for(point: &str, commits: bool) {
 
 #[test]
 fn txn_status_says_aborted_after_an_unknown_outcome() {
+    allow_elections();
     outcome_is_asked_for("txn-unstaged", false);
 }
 
 #[test]
 fn txn_status_says_committed_after_an_unknown_outcome() {
+    allow_elections();
     outcome_is_asked_for("txn-all-voted", true);
 }
 
@@ -392,6 +408,7 @@ fn stream(mut client: Client, keys: &[String], acked: &AtomicU64) -> Streamed {
 
 #[test]
 fn transactions_are_atomic_when_their_gateway_is_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(one_coordinator);
     let coordinator = nodes.confirmed_leader(1, &COORDINATOR.to_string());
     let (gateway, other) = (coordinator % 3 + 1, (coordinator + 1) % 3 + 1);

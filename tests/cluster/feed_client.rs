@@ -11,6 +11,7 @@ use tokio::runtime::Runtime;
 use tokio::time::timeout;
 
 use crate::cluster::load::with_short_timeouts;
+use test_support::elections::allow_elections;
 use test_support::nodes::members::{Ran, quorate};
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
@@ -181,6 +182,7 @@ fn a_reader_behind_retention_gets_an_error(nodes: &Nodes, runtime: &Runtime, cli
 
 #[test]
 fn the_client_and_the_command_line_read_whole_transactions_through_failovers() {
+    allow_elections();
     let mut nodes = Nodes::start(with_short_timeouts);
     let mut builder = tokio::runtime::Builder::new_multi_thread();
     let runtime = builder.worker_threads(1).enable_all().build();

@@ -9,6 +9,8 @@ use serde_json::{Value, json};
 
 use crate::cluster::load::with_short_timeouts;
 use crate::cluster::resharding::spread;
+use crate::in_process;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode, words};
@@ -211,7 +213,7 @@ fn load_export(nodes: &Nodes, copy: &mut BTreeMap<String, i64>) -> String {
         .out
         .split_once("feed changes (database 0) goes on after ")
         .expect("a position");
-    let other = quorate::testing::Cluster::start(1, 1).expect("a cluster");
+    let other = in_process::start(1, 1);
     let address = other.addrs()[0];
     let imported = test_support::nodes::members::quorate(&["import", file, "--addr", &address.to_string()]);
     assert_eq!(imported.code, Some(0), "{imported:?}");
@@ -225,6 +227,7 @@ fn load_export(nodes: &Nodes, copy: &mut BTreeMap<String, i64>) -> String {
 
 #[test]
 fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
+    allow_elections();
     let mut nodes = Nodes::start(with_short_timeouts);
     let keys: Vec<String> = (0..40).map(|n| format!("account:{n}")).collect();
     ok(&mut nodes.client(1), "FEED CREATE changes");
@@ -278,6 +281,7 @@ fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
 
 #[test]
 fn a_feed_goes_on_if_shards_restart_before_the_first_coordinator() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
     let (keys, late) = (
         nodes.key_per_shard("k"),

@@ -15,6 +15,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use holders::{LEASE, Plan, places};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::{eventually, now};
 use test_support::wire::Reply;
@@ -195,6 +196,7 @@ fn judge(lock: &str, there: &[String], told: &BTreeSet<String>) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn only_writes_of_the_present_holder_count_while_leaders_die_and_holders_are_stopped() {
+    allow_elections();
     if let Ok(plan) = std::env::var(holders::PLAN) {
         holders::run(&plan);
         return;

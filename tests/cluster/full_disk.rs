@@ -10,6 +10,7 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::{eventually, within};
 use test_support::wire::{Client, Reply, words};
@@ -235,6 +236,7 @@ fn check_own_numbers(addresses: &[SocketAddr], keys: &[String]) {
 
 #[test]
 fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
+    allow_elections();
     if !may_mount("cluster::full_disk::full_disks_refuse_writes_but_end_no_node_and_lose_no_data") {
         return;
     }
@@ -302,6 +304,7 @@ fn full_disks_refuse_writes_but_end_no_node_and_lose_no_data() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
+    allow_elections();
     if may_mount("cluster::full_disk::clients_can_delete_keys_after_the_data_has_filled_the_disks") {
         fill_and_delete(true);
     }
@@ -310,6 +313,7 @@ fn clients_can_delete_keys_after_the_data_has_filled_the_disks() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_can_delete_keys_after_writes_have_outrun_the_snapshots() {
+    allow_elections();
     if may_mount("cluster::full_disk::clients_can_delete_keys_after_writes_have_outrun_the_snapshots") {
         fill_and_delete(false);
     }

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::cluster::bank::{Counts, count, keep_busy, under_kills};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Fate, Reply, TIMEOUT, encode};
@@ -99,6 +100,7 @@ fn work(client: &mut Client, worker: usize, turn: &mut u64, counts: &Counts) -> 
 /// The library is loaded once, at one node. Transfers can only go on if every node finds it after each kill.
 #[test]
 fn function_calls_over_shards_are_atomic_while_nodes_are_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);
     for n in 0..ACCOUNTS {
@@ -155,6 +157,7 @@ fn function_calls_over_shards_are_atomic_while_nodes_are_killed() {
 /// One client loads ever higher numbers, three call the function. A call must return no lower number than was acknowledged before it.
 #[test]
 fn a_call_runs_no_older_library_than_the_last_acknowledged_one() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let counts = Counts::default();
     let loaded = AtomicU64::new(0);
@@ -209,6 +212,7 @@ fn a_call_runs_no_older_library_than_the_last_acknowledged_one() {
 
 #[test]
 fn libraries_survive_a_full_restart_and_reach_a_wiped_node_by_snapshot() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         let small = text.replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 65536");
         assert_ne!(small, text, "the shipped config has another default");

@@ -10,6 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::cluster::bank::{self, Counts, Picks, StopAtEnd};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::nodes::members::Addresses;
 use test_support::wait::{eventually, within};
@@ -214,6 +215,7 @@ fn grow_and_shrink(nodes: &mut Nodes, load: &Load) {
 
 #[test]
 fn nodes_come_and_go_while_clients_see_no_error() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         let after = format!("replace_after_ms = {REPLACE_AFTER_MS}");
         text.replace("# replace_after_ms = 900000", &after)

@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate::storage::archive::files_in;
 use quorate_base::GroupId;
 use test_support::admin_port::{admin, metric};
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::{preferred, wait_leading};
 use test_support::nodes::{NODES, Nodes, READY, group_of, one_coordinator};
 use test_support::wait::eventually;
@@ -83,6 +84,7 @@ fn restart_until_halted(nodes: &mut Nodes, replicas: usize) -> i64 {
 
 #[test]
 fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
+    allow_elections();
     let mut nodes = Nodes::prepare(one_coordinator);
     let leader = preferred(&nodes, GroupId::Shard(0));
     set_failpoints(&mut nodes, 1, "apply-panics=return(fatal)");
@@ -152,6 +154,7 @@ fn an_entry_that_kills_all_replicas_is_named_and_skipped() {
 
 #[test]
 fn an_entry_that_others_have_applied_can_only_be_retried() {
+    allow_elections();
     let mut nodes = Nodes::prepare(one_coordinator);
     let weak = preferred(&nodes, GroupId::Shard(0)) % 3 + 1;
     set_failpoints(&mut nodes, weak, "apply-aborts=return(fatal)");
@@ -181,6 +184,7 @@ fn an_entry_that_others_have_applied_can_only_be_retried() {
 
 #[test]
 fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_none_of_their_commands() {
+    allow_elections();
     let archive = tempfile::tempdir().expect("a directory can be made");
     let mut nodes = Nodes::prepare(|config| {
         let first = config
@@ -223,6 +227,7 @@ fn a_single_node_skips_entries_of_its_only_shard_and_coordinator_and_archives_no
 /// Node 2 has one thread. The failpoint holds the replay for good.
 #[test]
 fn a_restarted_node_serves_while_a_shard_replays_a_long_entry() {
+    allow_elections();
     let mut nodes = Nodes::start(one_coordinator);
     let keys = nodes.key_per_shard("k");
     let members: Vec<String> = (0..3000).map(|n| n.to_string()).collect();

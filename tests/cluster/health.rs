@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use test_support::admin_port::{admin, get, metric};
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, words};
@@ -47,6 +48,7 @@ fn no_health_check_passes_before_the_node_serves_clients() {
 
 #[test]
 fn a_starting_node_tells_everyone_which_peers_it_waits_for() {
+    allow_elections();
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let memcached = free.local_addr().expect("it has an address");
     drop(free);
@@ -114,6 +116,7 @@ fn a_starting_node_tells_everyone_which_peers_it_waits_for() {
 
 #[test]
 fn info_shows_lost_peers_and_a_lost_quorum_but_no_loss_of_keys() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);
     assert!(client.call(&["SET", "k", "v"]).expect("it answers").is_ok());
@@ -147,6 +150,7 @@ fn info_shows_lost_peers_and_a_lost_quorum_but_no_loss_of_keys() {
 
 #[test]
 fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (code, text) = admin(&nodes, 2, "/health");
     assert_eq!((code, text.as_str()), (200, "ready\n"));
@@ -228,6 +232,7 @@ impl Clocks {
 
 #[test]
 fn after_all_clocks_were_a_year_ahead_status_names_the_way_out_and_it_keeps_all_ttls() {
+    allow_elections();
     let say = |client: &mut Client, line: &str| {
         let reply = client.call(&line.split(' ').collect::<Vec<_>>());
         reply.expect("the node answers")
@@ -414,6 +419,7 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
 
 #[test]
 fn a_node_with_a_wrong_clock_leads_if_only_it_has_the_log_of_a_dead_leader() {
+    allow_elections();
     let mut clocks = Clocks::start();
     clocks.set(3, DAY_MS);
     let nodes = &mut clocks.nodes;
@@ -499,6 +505,18 @@ impl Dev {
         Dev(command.spawn().expect("quorate can be run"))
     }
 
+    /// Sends SIGTERM, and returns the exit code.
+    fn terminate(mut self) -> Option<i32> {
+        let sent = Command::new("sh")
+            .args(["-c", &format!("kill {}", self.0.id())])
+            .status();
+        assert!(sent.expect("sh can be run").success());
+        eventually("quorate dev exits", SOON, || {
+            self.0.try_wait().expect("it can be waited for")
+        })
+        .code()
+    }
+
     fn refused(mut self) -> String {
         let status = eventually("quorate dev exits", SOON, || {
             self.0.try_wait().expect("it can be waited for")
@@ -566,7 +584,7 @@ fn dev_fresh_deletes_no_data_of_a_running_cluster() {
     }
     assert_eq!(folders(dir.path()), before);
     assert!(client.call(&["SET", "more", "1"]).expect("it is up").is_ok());
-    drop(running);
+    assert_eq!(running.terminate(), Some(0));
     let _again = Dev::start(port, dir.path(), false);
     let kept = eventually("the cluster is back", SOON, || {
         let reply = Client::open(address).ok()?.call(&["GET", "kept"]).ok()?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::wait_leading;
 use test_support::nodes::{NODES, Nodes, group_of};
 use test_support::wait::{eventually, within};
@@ -92,6 +93,7 @@ fn at_rest(nodes: &Nodes, on: &[u64]) -> Option<Vec<(u64, u64)>> {
 /// An idle group's log would take memory.
 #[test]
 fn a_group_that_falls_asleep_replaces_its_log_by_a_snapshot() {
+    allow_elections();
     let mut nodes = start();
     let key = nodes.key_per_shard("big").remove(0);
     let write = |nodes: &Nodes, value: &str| {
@@ -143,6 +145,7 @@ fn another_leads_instead(nodes: &Nodes, gone: u64) {
 
 #[test]
 fn a_sleeping_group_elects_another_leader_when_its_own_dies_or_hangs() {
+    allow_elections();
     let mut nodes = start();
     asleep(&nodes);
     let leader = nodes.confirmed_leader(1, "shard-0");

@@ -8,6 +8,7 @@ use std::time::Duration;
 use quorate::base::GroupId;
 use quorate::base::limits::REPLIES_BYTES_MAX;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::start_with_failing_leader;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
@@ -140,11 +141,13 @@ fn home_dies_at(point: &str, shards: usize) -> u64 {
 
 #[test]
 fn scripts_run_once_if_their_home_dies_before_it_commits_them() {
+    allow_elections();
     assert!(home_dies_at("home-visited", 2) > 0, "no outcome was looked up");
 }
 
 #[test]
 fn scripts_run_once_and_are_answered_if_their_home_dies_after_it_has_committed_them() {
+    allow_elections();
     for shards in [1, 3] {
         assert!(
             home_dies_at("home-committed", shards) > 0,
@@ -155,6 +158,7 @@ fn scripts_run_once_and_are_answered_if_their_home_dies_after_it_has_committed_t
 
 #[test]
 fn a_gateway_that_dies_after_forwarding_holds_up_nobody() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text);
     let dies = start_with_failing_leader(&mut nodes, GroupId::Shard(1), "gateway-forwarded");
     let key = nodes.key_per_shard("a").remove(0);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -29,6 +30,7 @@ fn wait_idle(client: &mut Client, key: &str, seconds: u64) {
 
 #[test]
 fn idle_times_are_those_of_the_last_use_at_any_node() {
+    allow_elections();
     let mut nodes = Nodes::start(|config| config);
     let mut clients = NODES.map(|node| nodes.client(node));
     let begun = Instant::now();

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY, free_port};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Fate, Reply, words};
@@ -284,6 +285,7 @@ pub fn check_free(nodes: &Nodes, pairs: &[[String; 2]], known: &mut Known) {
 
 #[test]
 fn acknowledged_writes_survive_the_kill_of_all_nodes_at_once() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let pairs = pairs(&nodes);
     let mut known = Known::default();
@@ -311,6 +313,7 @@ fn acknowledged_writes_survive_the_kill_of_all_nodes_at_once() {
 
 #[test]
 fn all_nodes_restart_at_new_addresses() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     assert!(
         nodes

@@ -6,6 +6,7 @@ use quorate::base::limits::{
     BULK_BYTES_MAX, KEY_BYTES_MAX, REPLIES_BYTES_MAX, WATCHED_BYTES_MAX, WORK_BYTES_MAX,
 };
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::Reply;
@@ -33,6 +34,7 @@ fn error(reply: &Reply) -> &str {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn the_largest_values_are_written_read_kept_and_sent_to_who_was_away() {
+    allow_elections();
     // A busy machine can take as long as the usual election timeout for one copy of such a value.
     let mut nodes = Nodes::start(|config| {
         config

@@ -11,6 +11,7 @@ use quorate::cluster::Env;
 use quorate::gateway::{Server, ServerOptions};
 
 use crate::cluster::bank::StopAtEnd;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, one_coordinator};
 use test_support::wait::{eventually, now, within};
 use test_support::wire::{Reply, words};
@@ -65,6 +66,7 @@ fn while_counting(nodes: &Nodes, node: u64, round: usize, body: impl FnOnce()) -
 
 #[test]
 fn a_node_that_still_loads_its_data_gets_no_leader() {
+    allow_elections();
     let mut nodes = start("spread");
     nodes.kill(1);
     nodes.launch(1, Some("node-loading"));

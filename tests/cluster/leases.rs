@@ -1,6 +1,9 @@
 //! Reads under leases at every node, what a holder that hangs costs, and elections that don't wait for their timeout.
 
+use std::time::Duration;
+
 use test_support::admin_port::metric;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, words};
@@ -78,6 +81,7 @@ fn the_mode_changes_while_the_cluster_runs_and_a_file_without_one_asks_a_majorit
 
 #[test]
 fn a_holder_that_was_paused_reads_what_was_written_meanwhile() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let key = nodes.key_per_shard("paused").remove(0);
     let leader = nodes.confirmed_leader(1, "shard-0");
@@ -99,6 +103,7 @@ fn a_holder_that_was_paused_reads_what_was_written_meanwhile() {
 
 #[test]
 fn a_killed_leader_is_replaced_without_an_election_timeout() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let key = nodes.key_per_shard("failover").remove(0);
     let leader = nodes.confirmed_leader(1, "shard-0");
@@ -119,8 +124,30 @@ fn a_killed_leader_is_replaced_without_an_election_timeout() {
     );
 }
 
+/// Links counted as broken after 1.5 s of silence, and that started an election whatever the config said.
+#[test]
+fn a_pause_below_the_election_timeout_replaces_no_leader() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| {
+        text.replace("# election_min_ms = 400", "election_min_ms = 10000")
+            .replace("# election_max_ms = 800", "election_max_ms = 12000")
+            .replace("# txn_ms = 5000", "txn_ms = 12000")
+            .replace("# request_ms = 10000", "request_ms = 20000")
+    });
+    let leader = nodes.confirmed_leader(1, "shard-0");
+    nodes.signal(leader, "STOP");
+    // The length of the fault.
+    std::thread::sleep(Duration::from_millis(2500));
+    nodes.signal(leader, "CONT");
+    for node in NODES {
+        let said = nodes.said(node);
+        assert!(!said.contains("has lost its link to the leader"), "{said}");
+    }
+}
+
 #[test]
 fn no_write_waits_for_the_lease_of_a_node_that_was_told_to_stop() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let key = nodes.key_per_shard("stop").remove(0);
     // Tried several times, since a holder that stalls on a busy machine is waited for, too.

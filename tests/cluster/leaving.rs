@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use crate::cluster::bank::StopAtEnd;
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::members::quorate;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::{eventually, now};
@@ -73,6 +74,7 @@ fn terminate(nodes: &Nodes, node: u64) {
 
 #[test]
 fn a_rolling_restart_closes_connections_and_does_no_more() {
+    allow_elections();
     // Elections take so long that a busy test machine can't be mistaken for one.
     let mut nodes = Nodes::start(|text| {
         let text = text.replace("# heartbeat_ms = 100", "heartbeat_ms = 500");
@@ -126,6 +128,7 @@ fn a_rolling_restart_closes_connections_and_does_no_more() {
 
 #[test]
 fn the_other_nodes_stay_ready_when_one_stops() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     for node in NODES {
         terminate(&nodes, node);
@@ -144,6 +147,7 @@ fn the_other_nodes_stay_ready_when_one_stops() {
 
 #[test]
 fn a_stopping_node_answers_running_commands_and_is_not_ready() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let config = nodes.config_file().to_str().expect("a plain name").to_owned();
     let healthy = |check: &str| quorate(&["health", check, "--config", &config, "--node", "2"]).code;

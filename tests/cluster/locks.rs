@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate::client::{Client as Library, Error};
 
 use crate::cluster::blocking::{answer, wait_in_line, waiting};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wire::{Client, Reply, words};
 
@@ -112,6 +113,7 @@ async fn use_guard(addresses: &[String], lock: &str) -> u64 {
 
 #[test]
 fn only_the_holder_of_a_lock_writes_also_after_the_leader_has_died() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let lock = nodes.key_per_shard("lock").remove(0);
     let last = take_turns(&nodes, &lock);

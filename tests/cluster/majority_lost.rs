@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::nodes::members::{Ran, quorate};
 use test_support::wait::eventually;
@@ -42,6 +43,7 @@ fn is_settled(nodes: &Nodes) -> bool {
 
 #[test]
 fn one_node_of_three_goes_on_alone_and_refills_the_others() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let keys = nodes.key_per_shard("kept");
     let groups = nodes.config.groups().len();
@@ -123,6 +125,7 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
 
 #[test]
 fn a_coordinator_whose_replicas_are_all_lost_begins_anew() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         text.replace("shards = 4", "shards = 1")
             .replace("replication = 3", "replication = 1")

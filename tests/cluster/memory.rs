@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -272,6 +273,7 @@ fn a_limit_that_is_raised_holds_no_longer_when_that_is_answered() {
 
 #[test]
 fn a_node_that_holds_more_than_the_limit_starts_and_lets_keys_be_read_and_deleted() {
+    allow_elections();
     let mut nodes = Nodes::start(|config| config);
     let mut client = nodes.client(1);
     let value = "v".repeat(10_000);
@@ -388,11 +390,13 @@ fn add_a_node_when_nearly_full(policy: &str) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_that_is_added_to_a_nearly_full_cluster_has_no_write_refused() {
+    allow_elections();
     add_a_node_when_nearly_full("noeviction");
 }
 
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_that_is_added_to_a_nearly_full_cache_has_no_key_evicted() {
+    allow_elections();
     add_a_node_when_nearly_full("allkeys-lru");
 }

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT, encode};
@@ -91,6 +92,7 @@ fn paused_writes_of_disconnected_clients_are_not_executed() {
 
 #[test]
 fn client_pause_is_answered_after_all_running_writes_have_ended() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (mut me, mut other, mut writer) = (nodes.client(1), nodes.client(1), nodes.client(1));
     ok(&mut me, &["SET", "k", "1"]);

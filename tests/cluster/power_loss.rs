@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use crate::cluster::kill_all::{Known, check, check_free, load_and_kill, pairs};
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes};
 
 const SOURCE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/plsim.c");
@@ -109,6 +110,7 @@ fn copy_all(from: &Path, to: &Path) -> io::Result<()> {
 
 #[test]
 fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
+    allow_elections();
     let Some(mut machines) = Machines::new() else {
         return;
     };
@@ -131,6 +133,7 @@ fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
 /// The negative control: without syncs, the same check must miss acknowledged writes.
 #[test]
 fn acknowledged_writes_are_missing_if_disks_ignore_syncs() {
+    allow_elections();
     let Some(mut machines) = Machines::new() else {
         return;
     };

@@ -12,6 +12,7 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::load::{Load, StopOnPanic, with_short_timeouts};
 use crate::cluster::settled::{Settled, settle};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 
 mod accounts;
@@ -128,6 +129,7 @@ async fn prepare(nodes: &Nodes) -> Run {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn programs_with_the_client_library_lose_and_repeat_nothing_while_leaders_are_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(with_short_timeouts);
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

@@ -3,6 +3,7 @@
 use super::digests::assert_equal;
 use super::eviction::{LIMIT, OOM, TIMEOUT, fill, memory, number, start};
 use test_support::admin_port::metric;
+use test_support::elections::allow_elections;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode, words};
 
@@ -21,6 +22,7 @@ fn protect(client: &mut Client, setting: &str) -> Reply {
 #[test]
 fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit() {
     const ROUNDS: usize = 40;
+    allow_elections();
     let mut nodes = start("allkeys-lru");
     let [mut cache, mut queue] = [1, 2].map(|node| nodes.client(node));
     // This node misses the setting, and returns to a full memory.
@@ -75,6 +77,7 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
 
 #[test]
 fn a_node_that_hung_while_keys_became_protected_evicts_none_of_them() {
+    allow_elections();
     let mut nodes = start("allkeys-lru");
     let (mut client, page) = (nodes.client(1), "p".repeat(100_000));
     for round in 0..2 {

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
@@ -39,6 +40,7 @@ fn listener(nodes: &Nodes, node: u64, request: &[&str]) -> Client {
 
 #[test]
 fn every_subscriber_at_every_node_gets_all_messages_in_order() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut direct: Vec<Client> = NODES
         .iter()

@@ -1,6 +1,7 @@
 //! Queues over several shards: acknowledgements as conditions, delayed entries and dead letters, also after a leader has died.
 
 use crate::cluster::blocking::{answer, waiting};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wire::{Client, Reply, words};
 
@@ -63,6 +64,7 @@ fn only_the_consumer_that_has_an_entry_writes() {
 
 #[test]
 fn a_delayed_entry_arrives_after_a_failover_and_ends_as_a_dead_letter_on_another_shard() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let keys = nodes.key_per_shard("queue");
     let (queue, dead) = (keys[0].as_str(), keys[1].as_str());

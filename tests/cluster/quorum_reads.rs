@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use quorate::testing::Cluster;
-
+use test_support::elections::allow_elections;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
+
+use crate::in_process;
 
 const LIMIT: Duration = Duration::from_secs(30);
 /// How long a client waits for a reply: several times this cluster's `request_ms`.
@@ -23,14 +24,14 @@ fn value(text: &str) -> Reply {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn reads_need_three_of_five_replicas() {
-    let mut cluster = Cluster::start_with(5, 2, |config| {
+    allow_elections();
+    let mut cluster = in_process::start_with(5, 2, |config| {
         config.cluster.replication = 5;
         // A lease would outlast the quorum for a moment.
         config.cluster.reads = quorate::config::Reads::Index;
         config.timeouts.txn_ms = 1000;
         config.timeouts.request_ms = 2000;
-    })
-    .expect("five nodes start");
+    });
     let all = cluster.addrs();
     let keys = ["a", "b", "c", "d"];
     for key in keys {

@@ -3,6 +3,7 @@
 use std::sync::mpsc::sync_channel;
 
 use crate::cluster::blocking::{LONG, answer, waiting};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -57,6 +58,7 @@ fn work_until(nodes: &mut Nodes, signal: &str) -> (String, Vec<usize>) {
 
 #[test]
 fn no_job_dies_with_its_gateway() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (queue, mut got) = work_until(&mut nodes, "KILL");
     eventually("each job is delivered", LONG, || {
@@ -75,6 +77,7 @@ fn no_job_dies_with_its_gateway() {
 
 #[test]
 fn a_graceful_stop_delivers_no_job_twice() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (queue, mut got) = work_until(&mut nodes, "TERM");
     got.extend(jobs_in(

@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, group_of};
 use test_support::wait::eventually;
 use test_support::wire::{Client, words};
@@ -76,6 +77,7 @@ fn wait_refilled(nodes: &Nodes, node: u64) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn a_wiped_node_is_refilled_by_snapshots() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         let small = text.replace("# snapshot_log_bytes = 16777216", "snapshot_log_bytes = 65536");
         assert_ne!(small, text, "the shipped config has another default");

@@ -5,10 +5,10 @@ use std::fs;
 use std::time::Duration;
 
 use quorate::config::Config;
-use quorate::testing::Cluster;
 use redis::{Commands, Connection, RedisResult, TlsCertificates};
 
 use crate::cluster::users::{call, ok};
+use crate::in_process;
 use test_support::nodes::members::quorate;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::now;
@@ -170,7 +170,7 @@ fn readable(reply: &Reply) -> String {
 
 #[test]
 fn users_can_have_limits() {
-    let cluster = Cluster::start(1, 1).expect("it starts");
+    let cluster = in_process::start(1, 1);
     let open = || Client::open(cluster.addrs()[0]).expect("it takes connections");
     let mut admin = open();
     let limits = "limit:connections=1 limit:requests=3";

@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::cluster::bank::{Picks, StopAtEnd, count, keep_busy};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -173,6 +174,7 @@ fn scan_through_a_kill(nodes: &mut Nodes, victim: u64) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn scans_find_every_lasting_element_while_leaders_are_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);
     for kind in 0..KINDS.len() {

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::cluster::bank::{Counts, StopAtEnd, count, keep_busy, under_kills};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wait::now;
@@ -89,6 +90,7 @@ fn work(client: &mut Client, worker: usize, turn: &mut u64, counts: &Counts) -> 
 
 #[test]
 fn scripts_over_shards_are_atomic_while_nodes_are_killed() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     for n in 0..ACCOUNTS {
         let opened = nodes.client(1).call(&["SET", &account(n), &OPENING.to_string()]);
@@ -334,6 +336,7 @@ fn scripts_see_the_whole_key_space_with_their_own_writes() {
 
 #[test]
 fn every_node_knows_a_loaded_script_after_the_loading_node_has_died() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let name = call(&mut nodes.client(1), &["SCRIPT", "LOAD", "return ARGV[1]"])
         .text()

@@ -1,5 +1,6 @@
 //! Clients of Redis Sentinel: every node names them the same live node, and tells them when that one is gone.
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -39,6 +40,7 @@ fn call(client: &mut Client, request: &[&str]) -> Reply {
 
 #[test]
 fn clients_are_sent_to_a_live_node_and_told_when_it_is_gone() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let first = eventually("all nodes name the same one", READY, || agreed(&nodes, &NODES));
     let others: Vec<u64> = NODES.into_iter().filter(|&node| node != first).collect();
@@ -83,6 +85,7 @@ fn clients_are_sent_to_a_live_node_and_told_when_it_is_gone() {
 
 #[test]
 fn clients_stay_at_their_second_node_until_that_is_gone() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let all_are_up = |nodes: &Nodes| {
         let sees_all = |node: u64| {
@@ -121,6 +124,7 @@ fn clients_stay_at_their_second_node_until_that_is_gone() {
 
 #[test]
 fn the_other_live_nodes_are_replicas() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let master = eventually("all nodes name the same one", READY, || agreed(&nodes, &NODES));
     let wait_for_replicas = |nodes: &Nodes, expected: &[u64]| {

@@ -5,9 +5,12 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
+
+use crate::in_process;
 
 fn call(client: &mut Client, request: &[&str]) -> Reply {
     client.call(request).expect("the node is up")
@@ -56,6 +59,7 @@ fn assert_ended(client: &mut Client) {
 
 #[test]
 fn config_set_changes_all_nodes_for_good() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| {
         text.replace("# maxmemory = 0", "maxmemory = \"64mb\"").replace(
             "# maxmemory_policy = \"noeviction\"",
@@ -360,6 +364,7 @@ fn a_queued_client_reply_off_suppresses_only_the_rest_of_the_reply_to_exec() {
 
 #[test]
 fn wait_returns_how_many_other_replicas_have_the_write() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut me = nodes.client(1);
     ok(&mut me, &["SET", "k", "v"]);
@@ -376,7 +381,7 @@ fn wait_returns_how_many_other_replicas_have_the_write() {
 /// Redisson does this at each lock.
 #[test]
 fn wait_for_all_replicas_of_info_ends_although_the_shard_has_fewer() {
-    let cluster = quorate::testing::Cluster::start(4, 1).expect("four nodes start");
+    let cluster = in_process::start(4, 1);
     let mut me = Client::open(cluster.addrs()[0]).expect("the node is up");
     eventually("all peers are listed", TIMEOUT, || {
         (number(&mut me, "replication", "connected_slaves") == 3).then_some(())
@@ -389,6 +394,7 @@ fn wait_for_all_replicas_of_info_ends_although_the_shard_has_fewer() {
 
 #[test]
 fn save_writes_snapshots_and_shutdown_ends_the_node() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut me = nodes.client(2);
     for n in 0..50 {

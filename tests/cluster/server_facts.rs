@@ -1,5 +1,6 @@
 //! What clients conclude from the server's version, its `run_id` and the ids of connections.
 
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wire::{Client, Reply};
 
@@ -19,6 +20,7 @@ fn field(nodes: &Nodes, name: &str) -> String {
 
 #[test]
 fn the_version_is_7_4_and_ids_tell_nodes_and_processes_apart() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut client = nodes.client(1);
     assert_eq!(field(&nodes, "redis_version:"), "7.4.0");

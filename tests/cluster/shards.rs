@@ -3,6 +3,7 @@
 use std::fs;
 use std::time::Duration;
 
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wait::eventually;
 use test_support::wire::{Reply, words};
@@ -43,6 +44,7 @@ fn check(nodes: &Nodes, node: u64, shards: u16) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn shards_are_added_while_a_node_is_away_and_all_nodes_get_their_replicas() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let sets: Vec<_> = (0..KEYS)
         .map(|i| words(&["SET", &key(i), &i.to_string()]))

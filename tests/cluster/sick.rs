@@ -13,6 +13,7 @@ use crate::cluster::bank::StopAtEnd;
 use crate::cluster::sentinel::agreed;
 use crate::cluster::users::call;
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY, free_port};
 use test_support::wait::{eventually, within};
 use test_support::wire::{Reply, encode};
@@ -159,11 +160,13 @@ fn assert_messages_arrive(nodes: &Nodes) {
 
 #[test]
 fn a_cut_link_is_relayed_until_it_is_back() {
+    allow_elections();
     assert_relayed(0);
 }
 
 #[test]
 fn a_link_that_drops_large_packets_is_relayed() {
+    allow_elections();
     assert_relayed(1400);
 }
 
@@ -244,6 +247,7 @@ fn assert_scripts_see_new_values(nodes: &Nodes, writer: u64, reader: u64) {
 
 #[test]
 fn a_node_with_a_hung_disk_is_drained_and_still_serves_its_clients() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text);
     for node in NODES {
         nodes.prepare_hang(node);
@@ -296,6 +300,7 @@ fn a_node_with_a_hung_disk_is_drained_and_still_serves_its_clients() {
 
 #[test]
 fn a_throttled_node_is_drained_until_it_has_recovered() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     eventually("node 3 is named and drained", 2 * READY, || {
         for _ in 0..5 {
@@ -311,6 +316,7 @@ fn a_throttled_node_is_drained_until_it_has_recovered() {
 #[test]
 fn a_node_in_a_crash_loop_is_drained_until_it_stays_up() {
     const LOOP: &str = "Node 3 is sick because of a crash loop";
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     // The peers count only the processes that have lived to answer a pulse.
     eventually("the loop is noticed", 3 * READY, || {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::cluster::bank::StopAtEnd;
 use crate::cluster::users::{call, ok};
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes, READY};
 use test_support::wait::{eventually, within};
 use test_support::wire::{Reply, words};
@@ -132,6 +133,7 @@ fn many_reads_of_the_same_busy_keys_do_not_time_out() {
 
 #[test]
 fn a_read_that_takes_locks_has_no_unknown_outcome_when_the_quorum_is_lost() {
+    allow_elections();
     let errors = beside_reads(&mut start(), &["DBSIZE"], |nodes, has_failed| {
         nodes.kill(2);
         nodes.kill(3);
@@ -161,6 +163,7 @@ fn tells_of_stall(nodes: &Nodes, asked: u64) -> bool {
 
 #[test]
 fn a_stalled_disk_is_reported_and_its_node_gets_no_leader() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text.replace("leaders = \"spread\"", "leaders = \"near\""));
     slow_down(&mut nodes, 3, "150*off->pause");
     nodes.start_all();

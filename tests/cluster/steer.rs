@@ -9,6 +9,7 @@ use std::time::Duration;
 use quorate::base::{GroupId, RequestId, gateway_session};
 
 use crate::cluster::failpoints::{COORDINATOR, wait_leaders};
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::start_with_failing_leader;
 use test_support::nodes::{NODES, Nodes, READY, one_coordinator};
 use test_support::wait::{eventually, now};
@@ -126,6 +127,7 @@ fn victim_of(nodes: &Nodes) -> (u64, u64, u16) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn txn_commands_name_a_participant_without_quorum_and_invent_no_outcome() {
+    allow_elections();
     let mut nodes = scattered();
     let (victim, gateway, shard) = victim_of(&nodes);
     let keys = nodes.key_per_shard("stuck");
@@ -249,6 +251,7 @@ fn clients_id(session: u128) -> RequestId {
 /// The id of a plain client's write tells the next numbers of its gateway.
 #[test]
 fn nobody_aborts_the_numbers_that_a_gateway_has_yet_to_use() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("# request_ms = 10000", "request_ms = 5000"));
     let (mut writer, mut other) = (nodes.client(1), nodes.client(2));
     let said = |client: &mut Client, request: &[&str]| client.call(request).expect("the node is up");
@@ -355,6 +358,7 @@ fn asking_for_the_status_of_an_unused_id_aborts_it_for_good() {
 /// The groups that are up refuse the id from now on. The one that is down does not, so it can still execute a request with that id.
 #[test]
 fn an_unused_id_is_not_called_aborted_while_a_group_is_down() {
+    allow_elections();
     let mut nodes = scattered();
     let (victim, gateway, shard) = victim_of(&nodes);
     let key = nodes.key_per_shard("open")[usize::from(shard)].clone();
@@ -380,6 +384,7 @@ fn an_unused_id_is_not_called_aborted_while_a_group_is_down() {
 /// Here the participants would wait 20 s before they ask what became of the first attempt; RESOLVE finishes it at once.
 #[test]
 fn txn_resolve_finishes_a_prepared_transaction_at_once() {
+    allow_elections();
     const TIMEOUT: Duration = Duration::from_secs(20);
     let mut nodes = Nodes::prepare(|text| {
         let text = one_coordinator(text).replace("# request_ms = 10000", "request_ms = 20000");

@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 
 use crate::cluster::bank::{Counts, count, keep_busy, under_kills};
 use crate::cluster::blocking::{LONG, answer, wait_in_line, waiting};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Fate, Reply};
@@ -234,6 +235,7 @@ fn produce(addresses: &[SocketAddr], added: &Mutex<Vec<String>>, counts: &Counts
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn each_job_in_a_stream_is_done_once_while_nodes_are_killed() {
+    allow_elections();
     let mut nodes = start();
     assert!(call(&mut nodes.client(1), "XGROUP CREATE jobs g $ MKSTREAM").is_ok());
     let (counts, added) = (Counts::default(), Mutex::new(Vec::new()));

@@ -11,6 +11,7 @@ use quorate::host::system_clock;
 use quorate::host::tls::Authority;
 use redis::{ClientTlsConfig, Commands, Connection, RedisResult, TlsCertificates};
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, free_port};
 use test_support::wait::{eventually, now};
 use test_support::wire::{Client, Reply};
@@ -79,6 +80,7 @@ fn start(authority: &Authority) -> Nodes {
 
 #[test]
 fn certificates_are_replaced_while_clients_stay_connected() {
+    allow_elections();
     let (old, new) = (authority(), authority());
     let mut nodes = start(&old);
     let mut client = connect(&nodes, 1, &old).expect("it is trusted");
@@ -227,6 +229,7 @@ fn join(address: SocketAddr) -> Vec<u8> {
 
 #[test]
 fn a_running_cluster_gets_a_secret_that_keeps_strangers_out() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let shipped = fs::read_to_string(nodes.config_file()).expect("it was written");
     fs::write(nodes.dir.path().join("cluster.secret"), SECRET).expect("it can be written");

@@ -12,8 +12,11 @@ use std::time::{Duration, Instant};
 
 use quorate::testing::Cluster;
 
+use test_support::elections::allow_elections;
 use test_support::wait::{eventually, now};
 use test_support::wire::{Client, Reply, encode};
+
+use crate::in_process;
 
 /// How long a reply or an invalidation may take while nothing fails.
 const SOON: Duration = Duration::from_secs(10);
@@ -131,12 +134,11 @@ impl Listening {
 }
 
 pub fn cluster(nodes: u16, shards: u16) -> Cluster {
-    Cluster::start_with(nodes, shards, |config| {
+    in_process::start_with(nodes, shards, |config| {
         config.cluster.replication = 3;
         config.timeouts.request_ms = 3000;
         config.timeouts.txn_ms = 2000;
     })
-    .expect("a cluster starts")
 }
 
 #[test]
@@ -451,6 +453,7 @@ fn keep_copies(
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn no_copy_stays_stale_while_leaders_are_killed() {
+    allow_elections();
     let mut cluster = cluster(3, 4);
     let (hits, _) = keep_copies(&mut cluster, 1, 2, |cluster, go_on| {
         for _ in 0..2 {
@@ -468,6 +471,7 @@ fn no_copy_stays_stale_while_leaders_are_killed() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_of_an_isolated_node_are_told_to_drop_all_copies() {
+    allow_elections();
     let mut cluster = cluster(3, 4);
     let (hits, flushes) = keep_copies(&mut cluster, 1, 2, |cluster, go_on| {
         go_on(Duration::from_secs(2));
@@ -486,6 +490,7 @@ fn clients_of_an_isolated_node_are_told_to_drop_all_copies() {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn clients_of_a_node_without_replicas_get_invalidations_while_nodes_are_killed() {
+    allow_elections();
     let mut cluster = cluster(5, 10);
     let (hits, flushes) = keep_copies(&mut cluster, 4, 3, |cluster, go_on| {
         for node in [1, 2, 3] {

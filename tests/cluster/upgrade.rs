@@ -11,6 +11,7 @@ use quorate::client::{Client, Error};
 use serde_json::Value;
 
 use crate::cluster::bank::StopAtEnd;
+use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes, REFUSAL};
 use test_support::wait::eventually;
 
@@ -127,6 +128,7 @@ fn go_forth_and_back_and_finalize(nodes: &mut Nodes) {
 
 #[test]
 fn a_cluster_is_upgraded_node_by_node_and_back_while_a_client_writes() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (addresses, keys) = (nodes.addresses(), nodes.key_per_shard("spread"));
     let over = AtomicBool::new(false);
@@ -157,6 +159,7 @@ fn a_new_cluster_begins_with_the_newest_rules() {
 
 #[test]
 fn a_new_cluster_has_nothing_to_finalize_if_a_node_starts_late() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text);
     for node in [1, 2] {
         nodes.launch(node, None);

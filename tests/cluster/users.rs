@@ -6,12 +6,13 @@ use std::net::TcpStream;
 use std::process::Command;
 use std::time::Duration;
 
-use quorate::testing::Cluster;
-
 use test_support::admin_port::admin;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT};
+
+use crate::in_process;
 
 mod first_password;
 
@@ -128,6 +129,7 @@ fn status(nodes: &Nodes, password: &str) -> String {
 
 #[test]
 fn a_password_of_the_config_holds_from_the_start_until_it_is_changed() {
+    allow_elections();
     let with = |text: String| text.replace("# requirepass = \"\"", "requirepass = \"first\"");
     let mut nodes = Nodes::prepare(with);
     let start = |nodes: &mut Nodes| {
@@ -203,7 +205,8 @@ fn console_of_a_node_that_is_cut_off(nodes: &mut Nodes) {
 
 #[test]
 fn a_node_that_is_cut_off_stops_serving_by_old_rights() {
-    let cluster = Cluster::start(3, 1).expect("it starts");
+    allow_elections();
+    let cluster = in_process::start(3, 1);
     let open = |node: usize| Client::open(cluster.addrs()[node - 1]).expect("it takes connections");
     let mut admin = open(1);
     ok(&mut admin, "ACL SETUSER eve on nopass ~* &* +@all");
@@ -226,7 +229,7 @@ fn a_node_that_is_cut_off_stops_serving_by_old_rights() {
 
 #[test]
 fn clients_of_memcached_log_in_by_their_first_set() {
-    let cluster = Cluster::start(1, 1).expect("it starts");
+    let cluster = in_process::start(1, 1);
     let mut admin = Client::open(cluster.addrs()[0]).expect("it takes connections");
     ok(&mut admin, "ACL SETUSER mem on >secret ~m:* +get +set");
     ok(&mut admin, "CONFIG SET requirepass other");
@@ -302,7 +305,7 @@ const WAYS_AROUND: &[&str] = &[
 
 #[test]
 fn no_request_leads_around_the_rules() {
-    let cluster = Cluster::start(3, 2).expect("it starts");
+    let cluster = in_process::start(3, 2);
     let open = |node: usize| Client::open(cluster.addrs()[node]).expect("it takes connections");
     let mut admin = open(0);
     ok(
@@ -338,7 +341,7 @@ fn no_request_leads_around_the_rules() {
 
 #[test]
 fn connections_end_with_the_rights_that_they_live_on() {
-    let cluster = Cluster::start(1, 1).expect("it starts");
+    let cluster = in_process::start(1, 1);
     let open = || Client::open(cluster.addrs()[0]).expect("it takes connections");
     let mut admin = open();
     ok(&mut admin, "ACL SETUSER eye on nopass ~* &* +@all");

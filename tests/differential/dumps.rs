@@ -1,10 +1,11 @@
 //! Function libraries that Redis has dumped are restored by Quorate, and the other way round.
 
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 
 use test_support::redis::{Connection, Server};
 use test_support::resp::{Reply, render};
+
+use crate::in_process;
 
 fn call(connection: &mut Connection, words: &[&str]) -> Reply {
     let words: Vec<Vec<u8>> = words.iter().map(|word| word.as_bytes().to_vec()).collect();
@@ -45,7 +46,7 @@ fn function_dumps_are_exchangeable_with_redis() {
     let Some(server) = Server::start() else {
         return;
     };
-    let cluster = Cluster::start(3, 2).expect("a cluster starts");
+    let cluster = in_process::start(3, 2);
     let mut redis = Connection::open(server.addr, Protocol::Resp3);
     let mut ours = Connection::open(cluster.addrs()[0], Protocol::Resp3);
     let mut other = Connection::open(cluster.addrs()[1], Protocol::Resp3);

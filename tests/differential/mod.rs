@@ -29,6 +29,8 @@ use pair::{Pair, Pairs};
 use test_support::redis::{Connection, Server};
 use times::Times;
 
+use crate::in_process;
+
 /// How many commands a round has. After it, all values are compared, and the next round begins with empty servers.
 const ROUND: usize = 300;
 /// The same for a cluster, which is slower.
@@ -290,7 +292,7 @@ fn the_state_machine_replies_and_stores_like_redis() {
 #[test]
 fn a_cluster_replies_and_stores_like_redis() {
     let Some(server) = Server::start() else { return };
-    let cluster = Cluster::start(3, 4).expect("a cluster");
+    let cluster = in_process::start(3, 4);
     let mut clocks = Clocks {
         server: &server,
         cluster: &cluster,

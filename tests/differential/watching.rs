@@ -17,6 +17,8 @@ use test_support::resp::Reply;
 use test_support::wait::eventually;
 use test_support::wire::Client;
 
+use crate::in_process;
+
 /// So many keys of a command are watched, each by its own connection.
 const WATCHERS: usize = 3;
 
@@ -170,7 +172,7 @@ fn differences(ours: &mut Side, mut redis: Option<&mut Side>, example: &Example,
 fn each_write_fails_the_same_watches_as_in_redis() {
     let Some(server) = Server::start() else { return };
     // One node, since a new leader fails the watches of absent keys.
-    let cluster = Cluster::start(1, 4).expect("a cluster");
+    let cluster = in_process::start(1, 4);
     let (mut ours, mut redis) = (Side::open(&cluster.addrs()[..]), Side::open(&[server.addr]));
     let mut found = Vec::new();
     for example in examples::all().filter(|example| example.spec.may_write()) {
@@ -207,7 +209,7 @@ fn shard_terms(cluster: &Cluster) -> Vec<Option<u64>> {
 
 #[test]
 fn a_watch_of_absent_keys_holds_at_each_node_while_other_keys_are_deleted() {
-    let cluster = Cluster::start(3, 4).expect("a cluster");
+    let cluster = in_process::start(3, 4);
     let mut side = Side::open(&cluster.addrs()[..]);
     let keys = |prefix: &str, count: usize| {
         (0..count)

@@ -8,9 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 
 use crate::dump::machine::words;
+use crate::in_process;
 use test_support::redis::Connection;
 use test_support::resp::render;
 
@@ -90,7 +90,7 @@ fn wait_for_more(made: &AtomicU64) -> bool {
 
 /// Backs a cluster up while clients use it.
 fn back_up(folder: &Path) {
-    let cluster = Cluster::start(3, 4).expect("a cluster");
+    let cluster = in_process::start(3, 4);
     let nodes = cluster.addrs();
     let mut client = Connection::open(nodes[0], Protocol::Resp3);
     for n in 0..ACCOUNTS {
@@ -127,7 +127,7 @@ fn a_backup_under_load_is_of_one_moment_and_fills_another_cluster() {
     back_up(folder);
     succeed(&["backup", "verify"], folder, None);
 
-    let cluster = Cluster::start(5, 7).expect("a cluster");
+    let cluster = in_process::start(5, 7);
     let node = cluster.addrs()[4];
     succeed(&["restore"], folder, Some(node));
     let mut client = Connection::open(node, Protocol::Resp3);
@@ -154,7 +154,7 @@ fn a_backup_under_load_is_of_one_moment_and_fills_another_cluster() {
 fn backups_right_after_each_other_are_all_kept() {
     const BACKUPS: usize = 3;
     let folder = tempfile::TempDir::new().expect("a temporary folder");
-    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let cluster = in_process::start(1, 1);
     for _ in 0..BACKUPS {
         succeed(&["backup"], folder.path(), Some(cluster.addrs()[0]));
     }
@@ -166,7 +166,7 @@ fn backups_right_after_each_other_are_all_kept() {
 #[test]
 fn tar_unpacks_a_backup_from_standard_output() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
-    let cluster = Cluster::start(1, 2).expect("a cluster");
+    let cluster = in_process::start(1, 2);
     let sent = quorate(&["backup"], Path::new("-"), Some(cluster.addrs()[0]));
     assert!(sent.status.success(), "{}", String::from_utf8_lossy(&sent.stderr));
     std::fs::write(folder.path().join("backup.tar"), sent.stdout).expect("room");
@@ -180,7 +180,7 @@ fn tar_unpacks_a_backup_from_standard_output() {
 
 #[test]
 fn keep_is_refused_for_a_backup_to_standard_output() {
-    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let cluster = in_process::start(1, 1);
     let ran = quorate(
         &["backup", "--keep", "2"],
         Path::new("-"),
@@ -198,7 +198,7 @@ fn keep_is_refused_for_a_backup_to_standard_output() {
 #[test]
 fn a_restore_says_why_the_cluster_has_fewer_keys_than_the_backup() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
-    let cluster = Cluster::start(1, 1).expect("a cluster");
+    let cluster = in_process::start(1, 1);
     let node = cluster.addrs()[0];
     let client = &mut Connection::open(node, Protocol::Resp3);
     // On a busy machine, a short time may be over before the backup is taken.

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::dump::machine::words;
 use crate::dump::values::{KINDS, assert_same, make, whole};
+use crate::in_process;
 use test_support::redis::{Connection, Server};
 use test_support::resp::{Reply, render};
 
@@ -96,7 +96,7 @@ fn a_redis_loads_an_export_and_replicates_a_node() {
     let Some(replica) = Server::start() else {
         return;
     };
-    let cluster = Cluster::start(3, 4).expect("a cluster");
+    let cluster = in_process::start(3, 4);
     let node = cluster.addrs()[1];
     let mut quorate = Connection::open(node, Protocol::Resp3);
     fill(&mut quorate);

@@ -12,13 +12,13 @@ use quorate::machine::rdb::{self, Refused, form, trailer};
 use quorate::machine::values::{Blob, Kind, Value, hash};
 use quorate::machine::{Body, Command, Mode, Request, Rules, commands};
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::dump::backup::{ask, quorate, succeed};
 use crate::dump::machine::{Machine, words};
 use crate::dump::values::{KINDS, assert_same, make, whole};
+use crate::in_process;
 use test_support::redis::Connection;
 use test_support::resp::render;
 
@@ -142,7 +142,7 @@ fn mrestore_is_not_logged_while_nodes_of_the_release_before_may_run() {
 
 #[test]
 fn mrestore_over_several_shards_writes_all_keys_or_none() {
-    let cluster = Cluster::start(1, 4).expect("a cluster");
+    let cluster = in_process::start(1, 4);
     let client = &mut Connection::open(cluster.addrs()[0], Protocol::Resp3);
     ask(client, &["SELECT", "2"]);
     let (names, good): (Vec<String>, _) = ((0..40).map(|n| format!("key:{n}")).collect(), seven());
@@ -212,11 +212,11 @@ fn a_restore_writes_the_keys_of_a_slot_together_or_one_by_one_if_it_must() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let (file, backups) = (folder.path().join("dump.rdb"), folder.path().join("backups"));
     write_file(&file, &[]);
-    let old = Cluster::start(1, 2).expect("a cluster");
+    let old = in_process::start(1, 2);
     succeed(&["import"], &file, Some(old.addrs()[0]));
     succeed(&["backup"], &backups, Some(old.addrs()[0]));
     for (right, is_one_by_one) in [("+mrestore", false), ("-mrestore", true)] {
-        let new = Cluster::start(1, 3).expect("a cluster");
+        let new = in_process::start(1, 3);
         let client = &mut Connection::open(new.addrs()[0], Protocol::Resp3);
         assert_eq!(ask(client, &["ACL", "SETUSER", "default", right]), "OK");
         succeed(&["restore", "--no-users"], &backups, Some(new.addrs()[0]));
@@ -236,7 +236,7 @@ fn keys_that_the_cluster_refuses_do_not_cost_the_others_of_their_slot() {
         .expect("a value");
     refused.add(&[&[form::SET_LISTPACK, 14][..], b"{one}malformed", &[3, 1, 2, 3]].concat());
     write_file(&file, &refused.take());
-    let cluster = Cluster::start(1, 2).expect("a cluster");
+    let cluster = in_process::start(1, 2);
     let node = cluster.addrs()[0];
     let ran = quorate(&["import", "--skip"], &file, Some(node));
     let told = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
@@ -266,7 +266,7 @@ fn an_import_of_many_databases_needs_few_file_descriptors() {
         }
     }
     std::fs::write(&path, file.end()).expect("there is room");
-    let cluster = Cluster::start(1, 2).expect("a cluster");
+    let cluster = in_process::start(1, 2);
     let ran = std::process::Command::new("sh")
         .args([
             "-c",

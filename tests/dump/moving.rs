@@ -2,12 +2,12 @@
 
 use quorate::base::Reply as Ours;
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
 
 use crate::dump::machine::{Machine, words};
 use crate::dump::values::{KINDS, assert_same, make, whole};
+use crate::in_process;
 use test_support::redis::{Connection, Server};
 use test_support::resp::{Reply, render};
 
@@ -146,7 +146,7 @@ fn dump_and_restore_move_all_keys_from_redis_through_a_cluster_to_redis() {
     let (Some(old), Some(new)) = (Server::start(), Server::start()) else {
         return;
     };
-    let cluster = Cluster::start(3, 4).expect("a cluster");
+    let cluster = in_process::start(3, 4);
     let mut old = Connection::open(old.addr, Protocol::Resp3);
     let mut new = Connection::open(new.addr, Protocol::Resp3);
     let mut quorate = Connection::open(cluster.addrs()[1], Protocol::Resp3);
@@ -176,7 +176,7 @@ fn dump_and_restore_move_all_keys_from_redis_through_a_cluster_to_redis() {
 
 #[test]
 fn restoring_a_list_wakes_a_client_that_is_blocked_in_blpop() {
-    let cluster = Cluster::start(3, 2).expect("a cluster");
+    let cluster = in_process::start(3, 2);
     let open = |node: usize| Connection::open(cluster.addrs()[node], Protocol::Resp3);
     let (mut waiting, mut other) = (open(0), open(1));
     other.call(&words(&["RPUSH", "from", "a", "b"]));

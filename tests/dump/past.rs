@@ -6,9 +6,9 @@ use std::time::{Duration, Instant};
 use quorate::base::date;
 use quorate::host::system_clock;
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 
 use crate::dump::backup::{ask, quorate, succeed};
+use crate::in_process;
 use test_support::redis::Connection;
 
 const KEYS: usize = 50;
@@ -18,14 +18,13 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn a_cluster_is_restored_to_the_moment_before_a_flushall() {
     let folder = tempfile::TempDir::new().expect("a temporary folder");
     let (archive, backups) = (folder.path().join("archive"), folder.path().join("backups"));
-    let cluster = Cluster::start_with(3, 2, |config| {
+    let cluster = in_process::start_with(3, 2, |config| {
         // Idle groups have all their entries in the archive once a digest is there.
         config.timeouts.digest_ms = 1000;
         for node in &mut config.nodes {
             node.archive = Some(archive.clone());
         }
     });
-    let cluster = cluster.expect("a cluster");
     let node = cluster.addrs()[0];
     let mut client = Connection::open(node, Protocol::Resp3);
     for n in 0..KEYS {

@@ -6,13 +6,13 @@ use quorate::machine::rdb::file::FileWriter;
 use quorate::machine::values::list::{self, End};
 use quorate::machine::values::{Kind, Value};
 use quorate::resp::Protocol;
-use quorate::testing::Cluster;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
 use crate::dump::backup::{ask, succeed};
 use crate::dump::machine::{Machine, words};
 use crate::dump::values::{KINDS, assert_same, make, whole};
+use crate::in_process;
 use test_support::redis::Connection;
 use test_support::resp::render;
 
@@ -85,7 +85,7 @@ fn a_list_above_the_limit_of_restore_is_imported_backed_up_and_restored() {
     let (file, backups) = (folder.path().join("dump.rdb"), folder.path().join("backups"));
     std::fs::write(&file, written.end()).expect("there is room");
 
-    let cluster = Cluster::start(1, 2).expect("a cluster");
+    let cluster = in_process::start(1, 2);
     let node = cluster.addrs()[0];
     succeed(&["import"], &file, Some(node));
     succeed(&["backup"], &backups, Some(node));

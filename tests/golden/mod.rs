@@ -15,10 +15,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use quorate::testing::Cluster;
-
 use test_support::resp::{Reply, in_order, malformed, masked, read_reply, render};
 use test_support::script::{Reading, Script, Step, load, parse_script};
+
+use crate::in_process;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden");
 /// Fewer replies than this mean that scripts are missing.
@@ -242,7 +242,7 @@ fn replay_all(nodes: u16, protocol: Protocol, database: &str) {
             .expect("QUORATE_GOLDEN_ADDR is host:port")
             .collect()
     } else {
-        cluster = Cluster::start(nodes, 4).expect("cluster starts");
+        cluster = in_process::start(nodes, 4);
         allow_slow_scripts(cluster.addrs()[0]);
         cluster.addrs()
     };

@@ -17,12 +17,15 @@ use std::time::Duration;
 use quorate::base::limits::{BULK_BYTES_MAX, MEMCACHED_GETS_BYTES_MAX, MEMCACHED_LINE_BYTES_MAX};
 use quorate::config::Config;
 use quorate::testing::Cluster;
+use test_support::elections::allow_elections;
 
 mod binary;
 mod frames;
 mod wire;
 
 use wire::{Client, play, redis};
+
+use crate::in_process;
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/memcached");
 
@@ -32,14 +35,14 @@ struct Started {
 
 impl Started {
     fn new() -> Started {
-        let cluster = Cluster::start(3, 4).expect("the cluster starts");
+        let cluster = in_process::start(3, 4);
         Started { cluster }
     }
 
     /// Allows items as large as any value may be.
     fn with_large_items() -> Started {
         let large = |config: &mut Config| config.limits.memcached_item_bytes = BULK_BYTES_MAX as u64;
-        let cluster = Cluster::start_with(3, 4, large).expect("the cluster starts");
+        let cluster = in_process::start_with(3, 4, large);
         Started { cluster }
     }
 
@@ -444,6 +447,7 @@ fn writes_send_keyspace_events_and_wait_during_client_pause() {
 #[test]
 #[ignore = "extended suite"]
 fn client_pause_waits_for_writes_of_memcached_clients() {
+    allow_elections();
     let mut started = Started::new();
     let address = started.cluster.addrs()[0];
     let mut client = started.client(0);
@@ -538,6 +542,7 @@ fn number_and_cas(got: &str) -> (u64, &str) {
 #[test]
 #[ignore = "extended suite"]
 fn acknowledged_writes_survive_killed_nodes_and_a_full_restart() {
+    allow_elections();
     let mut started = Started::new();
     let address = started.addresses()[0];
     let keys = started.keys("count", 4);

@@ -1,10 +1,12 @@
 //! SIGHUP ends no node.
 
+use test_support::elections::allow_elections;
 use test_support::nodes::{Nodes, READY};
 use test_support::wait::eventually;
 
 #[test]
 fn a_node_survives_sighup_while_it_starts_and_while_it_serves() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| text);
     nodes.launch(1, None);
     eventually("it has begun to start", READY, || {

@@ -10,6 +10,7 @@ mod tutorial;
 use std::time::Duration;
 
 use quorate::client::{Client, Options};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use tokio::runtime::Runtime;
@@ -79,6 +80,7 @@ fn a_cluster_starts_from_the_shipped_config_and_commits_across_shards() {
     ignore = "release builds have no failpoints"
 )]
 fn a_transaction_commits_once_although_its_coordinator_dies_after_telling_one_shard() {
+    allow_elections();
     let mut nodes = Nodes::prepare(test_support::nodes::one_coordinator);
     let coordinator = quorate::base::GroupId::Coordinator(0);
     let leader =
@@ -98,6 +100,7 @@ fn a_transaction_commits_once_although_its_coordinator_dies_after_telling_one_sh
 
 #[test]
 fn the_client_goes_on_when_a_leader_is_killed_and_the_node_catches_up() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let counters = Counters::of(&nodes);
     counters.increment();
@@ -111,6 +114,7 @@ fn the_client_goes_on_when_a_leader_is_killed_and_the_node_catches_up() {
 
 #[test]
 fn all_nodes_restart_from_their_snapshots_and_the_log_behind_them() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let counters = Counters::of(&nodes);
     counters.increment();

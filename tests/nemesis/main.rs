@@ -206,6 +206,7 @@ fn equip(nodes: &mut Nodes, network: Option<&Network>, node: u64) {
 /// Starts a cluster and waits until it is ready. Gateways give up early, so that clients see unknown outcomes during faults.
 fn start(network: Option<Network>, options: &Options) -> Cluster {
     let replaces = options.kinds.contains(&Kind::Members);
+    test_support::elections::allow_elections();
     let mut nodes = Nodes::prepare(|text| {
         let text = text
             .replace("# request_ms = 10000", "request_ms = 3000")

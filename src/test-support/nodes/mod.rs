@@ -15,12 +15,17 @@ use std::time::Duration;
 use quorate_config::Config;
 use serde_json::Value;
 
+use crate::elections;
 use crate::wait::{eventually, within};
 use crate::wire::{Client, Reply};
 
+mod config_text;
 pub mod failing;
 pub mod members;
 mod sick;
+
+pub use config_text::one_coordinator;
+use config_text::{relocate, with_election_timeouts};
 
 const CONFIG: &str = include_str!("../../../cluster-configs/three-nodes.toml");
 /// How long a node may take to get ready, which includes finding leaders for its groups.
@@ -69,6 +74,7 @@ pub struct Nodes {
     /// What a node's process is started with besides the config. A node without an entry is started plainly.
     pub launches: BTreeMap<u64, Launch>,
     config_file: PathBuf,
+    allows_elections: bool,
     /// The highest id that a node has had.
     last_id: u64,
     running: Vec<(u64, Process)>,
@@ -97,16 +103,6 @@ impl Drop for Process {
     }
 }
 
-/// Reduces the config's coordinators to one, for tests that must know which node coordinates a transaction.
-pub fn one_coordinator(mut text: String) -> String {
-    const SHIPPED: &str = "\ncoordinators = 3\n";
-    let at = text
-        .find(SHIPPED)
-        .expect("the shipped config says how many coordinators there are");
-    text.replace_range(at..at + SHIPPED.len(), "\ncoordinators = 1\n");
-    text
-}
-
 impl Nodes {
     /// Writes the config file and starts no node. `edit` changes the shipped config's text.
     pub fn prepare(edit: impl Fn(String) -> String) -> Nodes {
@@ -125,9 +121,13 @@ impl Nodes {
             .expect("a temporary directory can be made");
         let config_file = dir.path().join("cluster.toml");
         let text = edit(relocate(CONFIG, dir.path()));
-        fs::write(&config_file, text).expect("the config can be written");
-        let config = Config::load(&config_file).expect("the config is valid");
+        let load = |text: &str| {
+            fs::write(&config_file, text).expect("the config can be written");
+            Config::load(&config_file).expect("the config is valid")
+        };
+        let config = load(&with_election_timeouts(&text, load(&text)));
         Nodes {
+            allows_elections: elections::are_allowed(),
             failpoint_of_all: None,
             dir,
             config,
@@ -210,6 +210,7 @@ impl Nodes {
         let points = failpoint.iter().chain(&self.failpoint_of_all);
         let points: Vec<String> = points.map(|point| format!("{point}=return")).collect();
         if !points.is_empty() {
+            self.assert_elections_allowed();
             command.env("FAILPOINTS", points.join(";"));
         }
         self.spawn(node, command);
@@ -282,14 +283,24 @@ impl Nodes {
         eventually(&format!("node {node} ends"), limit, || self.try_end(node))
     }
 
+    /// Tests of faults are meant to see the timeouts that users have.
+    fn assert_elections_allowed(&self) {
+        assert!(
+            self.allows_elections,
+            "this test stops nodes: call `allow_elections()` before it starts them"
+        );
+    }
+
     /// `kill -9`.
     pub fn kill(&mut self, node: u64) {
+        self.assert_elections_allowed();
         assert!(self.is_running(node), "node {node} does not run");
         self.running.retain(|(id, _)| *id != node);
     }
 
     /// Sends the node a signal, given by its name: `STOP`, `CONT`.
     pub fn signal(&mut self, node: u64, signal: &str) {
+        self.assert_elections_allowed();
         let pid = self.process(node).child.id();
         let sent = Command::new("sh")
             .args(["-c", &format!("kill -{signal} {pid}")])
@@ -300,6 +311,7 @@ impl Nodes {
 
     /// Sends `kill -9` to every node before waiting for any of them to end.
     pub fn kill_all(&mut self) {
+        self.assert_elections_allowed();
         for (node, process) in &mut self.running {
             process
                 .child
@@ -431,30 +443,6 @@ fn server(config: &Path, node: Option<u64>, dir: Option<&Path>, how: &Launch) ->
         command.arg("--data-dir").arg(dir);
     }
     command
-}
-
-/// Changes the config to free ports and to a data directory below `dir`.
-fn relocate(text: &str, dir: &Path) -> String {
-    let data = dir.join("data");
-    fs::create_dir(&data).expect("a directory can be made");
-    let mut text = text.replace("\"./quorate-data\"", &format!("{:?}", data.display().to_string()));
-    assert!(
-        text.contains("/data\""),
-        "the shipped config names no data directory to replace"
-    );
-    for port in [7001, 7002, 7003, 7101, 7102, 7103, 7201, 7202, 7203] {
-        let shipped = format!("\"127.0.0.1:{port}\"");
-        assert!(text.contains(&shipped), "{shipped} is not in the shipped config");
-        text = text.replace(&shipped, &format!("\"127.0.0.1:{}\"", free_port()));
-    }
-    // Node 2 runs its tasks on one thread; on the others, two tasks may run at the same moment. Node 3 has two connections per peer.
-    for (node, threads) in [(1, 2), (2, 1), (3, 5)] {
-        let id = format!("\nid = {node}\n");
-        assert!(text.contains(&id), "the shipped config has no node {node}");
-        text = text.replace(&id, &format!("{id}threads = {threads}\n"));
-    }
-    // Leaders must stay where a test expects them, wherever its clients connect.
-    text.replace("# leaders = \"near\"", "leaders = \"spread\"")
 }
 
 /// Finds an unused port below the range of outgoing connections, so that nobody else takes it while its node is down.

@@ -20,12 +20,12 @@ from support.wait import TIMEOUT_SECONDS, wait_until
 class Servers(contextlib.ExitStack):
     """PostgreSQL and a cluster, for one case at a time. A case that passes leaves them as it has found them."""
 
-    def __init__(self) -> None:
+    def __init__(self, kills: bool = False) -> None:
         super().__init__()
         with contextlib.ExitStack() as stack:
             self.folder = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
             self.postgres = stack.enter_context(contextlib.closing(Postgres(max_prepared_transactions="2")))
-            self.nodes = Nodes(self.folder)
+            self.nodes = Nodes(self.folder, kills=kills)
             stack.callback(self.nodes.stop)
             self.push(stack.pop_all())
 

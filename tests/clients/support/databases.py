@@ -139,7 +139,7 @@ def test_commands_that_are_newer_than_redis_7(cluster, r, node, protocol):
 def test_clients_return_to_their_databases_after_their_node_was_restarted(_cluster):
     """On a cluster of its own, whose nodes are processes."""
     with tempfile.TemporaryDirectory() as folder:
-        nodes = Nodes(pathlib.Path(folder))
+        nodes = Nodes(pathlib.Path(folder), kills=True)
         clients = [redis.Redis(port=nodes.ports[0], db=database, decode_responses=True) for database in (0, 4, 5)]
         try:
             for database, client in enumerate(clients):

@@ -14,7 +14,7 @@ def run_each(tests, tasks):
         with tempfile.TemporaryDirectory() as name:
             folder = pathlib.Path(name)
             (folder / "tasks.py").write_text(tasks)
-            nodes = Nodes(folder)
+            nodes = Nodes(folder, kills=True)
             try:
                 test(nodes, folder)
                 print(f"{test.__name__} ok")

@@ -3,6 +3,7 @@
 use quorate::base::GroupId;
 
 use super::{pipe, say};
+use test_support::elections::allow_elections;
 use test_support::nodes::failing::start_with_failing_leader;
 use test_support::nodes::{Nodes, READY};
 use test_support::wait::eventually;
@@ -10,11 +11,13 @@ use test_support::wire::{Reply, encode};
 
 #[test]
 fn a_subscriber_that_has_missed_a_message_is_disconnected() {
+    allow_elections();
     miss_a_message(|_| {});
 }
 
 #[test]
 fn a_subscriber_that_has_missed_a_message_is_disconnected_although_the_sender_has_restarted() {
+    allow_elections();
     miss_a_message(|nodes| {
         nodes.signal(1, "TERM");
         nodes.wait_end(1, READY);
@@ -52,6 +55,7 @@ fn miss_a_message(meanwhile: impl Fn(&mut Nodes)) {
 
 #[test]
 fn subscribers_are_disconnected_if_a_leader_dies_between_a_commit_and_its_messages() {
+    allow_elections();
     let mut nodes = Nodes::prepare(|config| config);
     let leader = start_with_failing_leader(&mut nodes, GroupId::Shard(0), "shard-publishes");
     let (key, other) = (nodes.key_per_shard("k").remove(0), leader % 3 + 1);
@@ -88,6 +92,7 @@ fn subscribers_are_disconnected_if_a_leader_dies_between_a_commit_and_its_messag
 
 #[test]
 fn subscribers_of_events_stay_connected_while_other_nodes_restart_gracefully() {
+    allow_elections();
     let mut nodes = Nodes::start(|config| config);
     let (mut writer, mut subscriber) = (nodes.client(1), nodes.client(1));
     assert!(say(&mut writer, "CONFIG SET notify-keyspace-events E$").is_ok());

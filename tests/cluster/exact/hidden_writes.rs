@@ -5,6 +5,7 @@ use std::time::Duration;
 use quorate::base::limits::{KEY_BYTES_MAX, REPLIES_BYTES_MAX, TXN_BYTES_MAX};
 
 use super::{assert_error, pipe, request, say, with_short_timeouts};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wire::{Reply, words};
 
@@ -108,6 +109,7 @@ fn a_script_or_transaction_that_meets_a_limit_has_no_effect() {
 
 #[test]
 fn without_a_quorum_blocking_commands_fail_and_no_change_hides_behind_clusterdown() {
+    allow_elections();
     let mut nodes = with_short_timeouts();
     let home = nodes.confirmed_leader(1, "coordinator-0");
     let mut client = nodes.client(home);

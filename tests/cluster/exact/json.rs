@@ -1,6 +1,7 @@
 //! JSON documents are values like any other, also across shards.
 
 use super::{assert_error, pipe, say};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wire::{Client, Reply};
 
@@ -17,6 +18,7 @@ fn last(client: &mut Client, lines: &str) -> Reply {
 
 #[test]
 fn documents_change_atomically_across_shards_and_survive_a_restart() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let (client, keys) = (&mut nodes.client(1), nodes.key_per_shard("doc"));
     let [a, b, absent, ..] = &keys[..] else {

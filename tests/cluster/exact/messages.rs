@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::thread::scope;
 
 use super::{assert_error, pipe, say};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
@@ -140,6 +141,7 @@ fn events_and_messages_of_one_connection_arrive_in_its_order() {
 
 #[test]
 fn a_message_waits_only_for_nodes_with_subscribers() {
+    allow_elections();
     let mut nodes = Nodes::start(|config| config);
     let [mut publisher, mut subscriber, mut gone] = NODES.map(|node| nodes.client(node));
     pipe(&mut gone, "SUBSCRIBE news; UNSUBSCRIBE news");

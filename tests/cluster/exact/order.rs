@@ -6,6 +6,7 @@ use std::thread;
 use quorate::base::limits::KEY_BYTES_MAX;
 
 use super::{assert_error, pipe, request, say, with_short_timeouts};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wire::{Reply, encode};
 
@@ -110,6 +111,7 @@ fn large_values_that_a_pipeline_reads_between_its_writes_are_not_logged() {
 
 #[test]
 fn writes_behind_a_failed_command_are_refused_until_the_client_can_know() {
+    allow_elections();
     let mut nodes = with_short_timeouts();
     let keys = nodes.key_per_shard("k");
     let mut client = nodes.client(1);

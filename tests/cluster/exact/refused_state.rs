@@ -1,6 +1,7 @@
 //! After a command that sets the state of a connection was refused, later commands don't run as if it had not been sent.
 
 use super::{assert_error, pipe, say, with_short_timeouts};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY, group_of};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
@@ -28,6 +29,7 @@ fn a_connection_whose_select_was_refused_during_the_start_is_closed() {
 
 #[test]
 fn exec_runs_nothing_after_a_watch_that_found_no_quorum() {
+    allow_elections();
     let mut nodes = with_short_timeouts();
     let mut client = nodes.client(1);
     for node in [2, 3] {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{assert_error, pipe, say};
 use quorate::base::bounds::SCRIPTS_RUNNING_MAX;
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, READY};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode, words};
@@ -126,6 +127,7 @@ fn the_time_limit_of_scripts_is_a_setting() {
 
 #[test]
 fn loaded_scripts_survive_a_rolling_restart() {
+    allow_elections();
     let mut nodes = Nodes::start(|config| config);
     let load = |n: usize| {
         let text = format!("return {n}");

@@ -11,9 +11,12 @@ use std::time::Duration;
 use quorate::testing::Cluster;
 
 use self::forward::{Forward, To};
+use test_support::elections::allow_elections;
 use test_support::nodes::{Nodes, free_port};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
+
+use crate::in_process;
 
 const SOON: Duration = Duration::from_secs(30);
 
@@ -63,7 +66,7 @@ fn start(nodes: &mut Nodes, addresses: &[SocketAddr]) {
 
 /// Another cluster, and its address.
 fn another() -> (Cluster, SocketAddr) {
-    let cluster = Cluster::start(1, 1).expect("it starts");
+    let cluster = in_process::start(1, 1);
     let address = cluster.addrs()[0];
     (cluster, address)
 }
@@ -95,6 +98,7 @@ fn assert_only_asked(server: &Forward) {
 
 #[test]
 fn restarted_nodes_announce_their_current_addresses() {
+    allow_elections();
     for count in [3, 1] {
         let free = |_| SocketAddr::from(([127, 0, 0, 1], free_port()));
         let [old, new]: [Vec<_>; 2] = [(); 2].map(|()| (0..count).map(free).collect());

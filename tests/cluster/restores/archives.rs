@@ -15,6 +15,7 @@ use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::{SOON, join, metric, ok, succeeds, wait_for_rest};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::nodes::members::{Addresses, quorate};
 use test_support::wait::eventually;
@@ -101,6 +102,7 @@ fn all_hibernate(nodes: &Nodes) -> impl FnMut() -> Option<()> {
 
 #[test]
 fn a_group_that_nobody_archives_is_reported_and_fails_the_replay() {
+    allow_elections();
     let folder = tempfile::tempdir().expect("a directory");
     let archive = [folder.path().join("archive")];
     let mut nodes = Nodes::start(|text| {
@@ -250,6 +252,7 @@ fn change(nodes: &mut Nodes, rng: &mut StdRng, archives: &[PathBuf]) -> String {
 /// `QUORATE_TEST_CHANGES` makes it longer, `QUORATE_TEST_SEED` repeats the changes of a run.
 #[test]
 fn random_moments_are_replayed_exactly_or_refused_while_nodes_shards_and_archives_change() {
+    allow_elections();
     let variable = |name| {
         std::env::var(name)
             .ok()

@@ -4,6 +4,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 
 use super::{metric, ok, say, setting, succeeds, texts};
+use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::wire::Reply;
 
@@ -11,6 +12,7 @@ const LIBRARY: &str = "#!lua name=later\nredis.register_function('f', function()
 
 #[test]
 fn replace_leaves_nothing_from_after_the_backup() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let folder = nodes.dir.path().join("backups").display().to_string();
     let client = &mut nodes.client(1);
@@ -110,6 +112,7 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
 
 #[test]
 fn only_the_owner_can_read_a_data_directory() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let dir = nodes.node_dir(1);
     let folders = ["store", "journal", "snapshots"].map(|folder| dir.join(folder));

@@ -3,6 +3,7 @@
 use std::fs;
 
 use super::{SOON, join, ok, say, setting, succeeds, wait_for_rest};
+use test_support::elections::allow_elections;
 use test_support::nodes::members::quorate;
 use test_support::nodes::{Nodes, group_of};
 use test_support::wait::eventually;
@@ -64,6 +65,7 @@ fn move_slots(nodes: &Nodes, node: u64, from: &str, to: &str) {
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_moves() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text.replace("\nshards = 4\n", "\nshards = 10\n"));
     join(&mut nodes, "");
     wait_for_rest(&nodes);
@@ -129,6 +131,7 @@ fn all_slots_are_served_although_the_shards_have_lost_different_parts_of_their_m
 #[test]
 #[ignore = "takes long: `bash tests/long` runs it"]
 fn emptied_nodes_of_the_config_file_find_a_survivor_that_has_joined_later() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let survivor = join(&mut nodes, "");
     succeeds(nodes.command(&["nodes", "remove", "3"]));

@@ -1,6 +1,7 @@
 //! Settings belong to the cluster.
 
 use super::{SOON, join, ok, say, setting, succeeds, texts};
+use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 
@@ -16,6 +17,7 @@ fn assert_events(nodes: &Nodes) {
 
 #[test]
 fn nodes_that_restart_were_away_or_join_later_have_the_settings() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     ok(
         &mut nodes.client(1),

@@ -6,14 +6,16 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::process::{Command, Stdio};
 
 use quorate::config::Config;
-use quorate::testing::Cluster;
 
 use super::{call, logged_in, ok, refused, status};
 use test_support::admin_port::get;
+use test_support::elections::allow_elections;
 use test_support::nodes::members::quorate;
 use test_support::nodes::{NODES, Nodes, READY, free_base_port};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
+
+use crate::in_process;
 
 const PASSWORD: (&str, &str) = ("QUORATE_REQUIREPASS", "sesame");
 
@@ -45,6 +47,7 @@ fn assert_closed(nodes: &Nodes, login: &str) {
 
 #[test]
 fn one_nodes_config_closes_a_cluster_that_has_run_open() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut admin = nodes.client(1);
     for past in [
@@ -69,6 +72,7 @@ fn one_nodes_config_closes_a_cluster_that_has_run_open() {
 
 #[test]
 fn a_node_that_joins_brings_its_password() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let new = nodes.prepare_newcomer(Ipv4Addr::LOCALHOST.into());
     give(&mut nodes, new, &[PASSWORD]);
@@ -78,6 +82,7 @@ fn a_node_that_joins_brings_its_password() {
 
 #[test]
 fn a_password_that_is_ignored_gets_a_warning() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let mut admin = nodes.client(1);
     ok(&mut admin, "CONFIG SET requirepass other");
@@ -100,6 +105,7 @@ fn a_password_that_is_ignored_gets_a_warning() {
 
 #[test]
 fn acl_load_removes_no_password_by_accident() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let file = acl_file(&nodes, "user ann on >secret\n");
     let file = ("QUORATE_ACL_FILE", file.as_str());
@@ -117,6 +123,7 @@ fn acl_load_removes_no_password_by_accident() {
 
 #[test]
 fn the_admin_port_is_closed_while_the_password_waits_for_a_quorum() {
+    allow_elections();
     let mut nodes = Nodes::start(|text| text);
     nodes.kill_all();
     give(&mut nodes, 1, &[PASSWORD]);
@@ -132,7 +139,8 @@ fn the_admin_port_is_closed_while_the_password_waits_for_a_quorum() {
 
 #[test]
 fn a_node_that_is_cut_off_admits_nobody_by_what_it_knew() {
-    let cluster = Cluster::start(3, 1).expect("it starts");
+    allow_elections();
+    let cluster = in_process::start(3, 1);
     let open = |node: usize| Client::open(cluster.addrs()[node - 1]).expect("it takes connections");
     let (mut admin, mut repeats, mut early) = (open(1), open(2), open(3));
     ok(&mut early, "SET k v");

@@ -12,12 +12,14 @@ use quorate::testing::Cluster;
 use super::load::{assert_balanced, assert_copied, mixed_load, settle};
 use super::rig::{Redis, ask, call, until};
 use crate::dump::machine::words;
+use crate::in_process;
+use test_support::elections::allow_elections;
 use test_support::redis::Connection;
 use test_support::resp::{Reply, render};
 
 fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Redis) {
     test_support::deadline::arm();
-    let cluster = Cluster::start(nodes, shards).expect("a cluster");
+    let cluster = in_process::start(nodes, shards);
     let quorate = Connection::open(cluster.addrs()[0], Protocol::Resp3);
     (cluster, quorate, Redis::start("logfile log"))
 }
@@ -59,6 +61,7 @@ fn catch_up(quorate: &mut Connection, redis: &mut Redis) -> i64 {
 
 #[test]
 fn a_redis_follows_a_cluster_through_failovers() {
+    allow_elections();
     if !Redis::is_installed() {
         return;
     }
@@ -218,6 +221,7 @@ fn info_and_role_show_how_far_a_replica_is() {
 
 #[test]
 fn a_node_that_stops_does_not_wait_for_its_replicas() {
+    allow_elections();
     /// How long a node waits for connections that don't end.
     const PATIENCE: Duration = Duration::from_secs(8);
     if !Redis::is_installed() {

@@ -14,6 +14,7 @@ use quorate::testing::Cluster;
 use tempfile::TempDir;
 
 use crate::dump::machine::words;
+use crate::in_process;
 use test_support::redis::Connection;
 use test_support::resp::{Reply, render};
 
@@ -132,7 +133,7 @@ pub struct Target {
 impl Target {
     pub fn start(nodes: u16, shards: u16) -> Target {
         test_support::deadline::arm();
-        let cluster = Cluster::start(nodes, shards).expect("a cluster");
+        let cluster = in_process::start(nodes, shards);
         Target {
             connection: Connection::open(cluster.addrs()[0], Protocol::Resp3),
             cluster,

@@ -8,12 +8,15 @@ use quorate::testing::Cluster;
 
 use super::load::{assert_balanced, assert_copied, mixed_load, settle};
 use super::rig::{Target, ask, call, until};
+use test_support::elections::allow_elections;
 use test_support::redis::Connection;
 use test_support::resp::read_reply;
 
+use crate::in_process;
+
 fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Target) {
     let standby = Target::start(1, 3);
-    let cluster = Cluster::start(nodes, shards).expect("a cluster");
+    let cluster = in_process::start(nodes, shards);
     let source = Connection::open(cluster.addrs()[0], Protocol::Resp3);
     (cluster, source, standby)
 }
@@ -24,6 +27,7 @@ fn url(cluster: &Cluster, node: usize) -> String {
 
 #[test]
 fn a_standby_follows_through_broken_connections_and_the_death_of_its_node() {
+    allow_elections();
     let (mut cluster, mut source, mut standby) = start(3, 4);
     assert_eq!(
         ask(&mut source, "FEED CREATE feed PREFIX account"),
@@ -231,6 +235,7 @@ fn locks_and_queues_go_on_after_a_copy_a_switch_and_a_promotion() {
 
 #[test]
 fn the_comparison_notices_a_missing_delayed_entry() {
+    allow_elections();
     let (cluster, mut source, mut standby) = start(1, 2);
     call(&mut source, "XDELAY jobs AT 4000000000000 n 1");
     let import = standby.follow(&url(&cluster, 0), &[]);

@@ -3,6 +3,7 @@
 use quorate::resp::Protocol;
 
 use super::rig::{Import, Redis, Target, Writer, call};
+use test_support::elections::allow_elections;
 use test_support::redis::Connection;
 
 /// A server with one key, and an import that follows it.
@@ -21,6 +22,7 @@ fn falsify_later_key(redis: &mut Redis, target: &mut Target) {
 
 #[test]
 fn keys_that_were_made_after_the_dump_are_compared() {
+    allow_elections();
     if !Redis::is_installed() {
         return;
     }
@@ -92,6 +94,7 @@ fn keys_that_change_all_the_time_delay_only_the_end() {
 
 #[test]
 fn a_key_that_expires_before_its_prolongation_arrives_is_not_lost() {
+    allow_elections();
     if !Redis::is_installed() {
         return;
     }
