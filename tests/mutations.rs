@@ -1,41 +1,36 @@
 //! Tests the simulation of `tests/txn_sim`, and the moves of slots in `tests/machine/moving.rs`: they must fail with every planted fault of
-//! `src/base/mutant.rs`, and pass without one.
+//! `src/base/mutant.rs`. Each seed of a search also has to pass without the fault, here or in the simulation's own test.
 //!
 //! ```text
-//! QUORATE_MUTATION_TABLE=1 bash tests/extended pure mutations --nocapture         prints the table in docs/testing.md
+//! bash tests/extended pure mutations --nocapture                  prints how each fault is found
+//! QUORATE_MUTATION_SEEDS=100000 …                                 how many seeds may be tried for each fault
 //! QUORATE_MUTANT=decided-twice QUORATE_SIM_SEED=7 \
-//!     cargo test --test pure a_few_runs -- --nocapture       runs one seed with one fault
-//! QUORATE_MUTATION_SEEDS=100000 …                                                 how many seeds may be tried for each fault
+//!     cargo test --test pure a_few_runs -- --nocapture            runs one seed with one fault
 //! ```
 //!
-//! Faults that need whole nodes (`Hunt::Nodes`, `Hunt::Members`) are left to `tests/sim/hunt.rs`.
+//! Faults that need whole nodes are left to `tests/sim/hunt.rs`.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::panic;
 
 use quorate_base::mutant::{self, Hunt, Mutant};
+use test_support::mutants::is_verdict;
 
 use crate::machine::moving::run_seed;
-use crate::txn_sim::judge_alone;
+use crate::txn_sim::checks::BREACH;
 use crate::txn_sim::sim::{Failure, Simulation, run_all, text_of};
+use crate::{machine, txn_sim};
 
-/// Prints the table for the docs.
-const COMMAND: &str = "QUORATE_MUTATION_TABLE=1 bash tests/extended pure mutations --nocapture";
 /// How many seeds may be tried for each fault. All faults are found well before that.
-const SEEDS: u64 = 60_000;
-/// How many seeds may be tried when only the history checkers judge.
-const SEEDS_BY_HISTORY: u64 = 2_000;
-/// How many runs of moves may be tried for each fault about them.
-const SEEDS_OF_MOVES: u64 = 2_000;
-/// At least this many seeds must pass without a fault.
-const CLEAN_SEEDS: u64 = 2_000;
+const TRIES: u64 = 60_000;
 
 thread_local! {
     /// The source file of this thread's last panic.
     static PLACE: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Runs a test that activates faults. The table reports the panics that they cause, so only the test's own failure is printed.
+/// Runs a test that activates faults. Only the test's own failure is printed, not the panics that they cause.
 fn hunting(test: fn()) {
     test_support::mutants::alone(|| {
         panic::set_hook(Box::new(|info| {
@@ -48,16 +43,9 @@ fn hunting(test: fn()) {
     });
 }
 
-#[derive(Debug)]
-struct Catch {
-    seed: u64,
-    check: String,
-}
-
 /// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
 fn first_seed_for(mutant: Mutant) -> u64 {
     match mutant {
-        _ if prints_table() => 0,
         Mutant::AbsentIsUnchanged => 20_981,
         Mutant::LateTakenForRefusal => 24_222,
         Mutant::WrittenWatchRenewed => 33_397,
@@ -65,195 +53,129 @@ fn first_seed_for(mutant: Mutant) -> u64 {
     }
 }
 
-/// Activates a fault and looks for the first seed that fails.
-fn hunt(mutant: Mutant, seeds: u64) -> Option<Catch> {
-    mutant::activate(mutant.name()).expect("a mutant's name");
-    let simulation = match mutant.hunt() {
-        Hunt::Batches => Simulation::Batches,
-        _ => Simulation::Transactions,
+/// A catch comes from a check of the simulation, or from the product's assertion that guards the broken rule.
+fn is_catch(mutant: Mutant, why: &str) -> bool {
+    let assertion = match mutant {
+        Mutant::AbortAfterCommit | Mutant::RecoveryAbortsUnlogged => {
+            "which did not prepare here or was aborted"
+        }
+        _ => BREACH,
     };
-    let first = first_seed_for(mutant);
-    let caught = run_all(simulation, first..first + seeds)
-        .err()
-        .map(|failure| Catch {
-            seed: failure.seed,
-            check: check_of(simulation, &failure),
-        });
-    mutant::deactivate();
-    if let Some(Catch { seed, .. }) = caught {
-        assert!(
-            simulation.run(seed, false).is_ok(),
-            "seed {seed} also fails without {}",
-            mutant.name()
+    why.starts_with(BREACH) || why.contains(assertion)
+}
+
+/// The first run that catches the fault.
+fn search(simulation: Simulation, mutant: Mutant, mut seeds: Range<u64>) -> Option<Failure> {
+    mutant::activate(mutant.name()).expect("a mutant's name");
+    let mut caught = None;
+    while caught.is_none()
+        && let Err(failure) = run_all(simulation, seeds.clone())
+    {
+        seeds.start = failure.seed + 1;
+        caught = is_catch(mutant, &failure.why).then_some(failure);
+    }
+    if let Some(Failure { seed, why, .. }) = &caught {
+        let again = simulation.run(*seed, false).err().map(|failure| failure.why);
+        assert_eq!(
+            again.as_ref(),
+            Some(why),
+            "seed {seed} ends differently the second time"
         );
     }
+    mutant::deactivate();
     caught
 }
 
-/// Whether to print the table for the docs. It needs a second hunt for each fault.
-fn prints_table() -> bool {
-    std::env::var_os("QUORATE_MUTATION_TABLE").is_some()
-}
-
-/// Like [`hunt`], with only the history checkers. Returns how many seeds that took, for the table.
-fn hunt_by_history(mutant: Mutant) -> String {
-    if !prints_table() {
-        return String::new();
-    }
-    judge_alone(true);
-    let caught = hunt(mutant, SEEDS_BY_HISTORY);
-    judge_alone(false);
-    match caught {
-        None => "–".into(),
-        Some(Catch { seed, check }) if check.starts_with("assertion") => format!("assertion, {}", seed + 1),
-        Some(Catch { seed, .. }) => (seed + 1).to_string(),
-    }
-}
-
-/// The name of the check that failed. Runs the seed again, which must fail with the same message.
-fn check_of(simulation: Simulation, failure: &Failure) -> String {
-    let again = simulation
-        .run(failure.seed, false)
-        .err()
-        .map(|failure| failure.why);
-    assert_eq!(
-        again.as_ref(),
-        Some(&failure.why),
-        "seed {} fails with another message the second time",
-        failure.seed
-    );
-    let place = PLACE.with(|last| last.borrow().clone());
-    match failure.why.split_once(':') {
-        Some((name, _)) if place.contains("tests/") => name.to_owned(),
-        _ => format!("assertion in `{place}`"),
-    }
-}
-
-/// The rows of the table and the length of the longest search, or the faults that were not found.
-fn report(mutants: &[Mutant], seeds: u64) -> Result<(String, u64), Vec<&'static str>> {
-    let mut table = String::from(
-        "| mutant | breaks | seeds to find | found by | by histories alone | what it does |\n|---|---|---|---|---|---|\n",
-    );
-    let (mut missed, mut last) = (Vec::new(), 0);
+/// The faults that the simulation doesn't catch within so many seeds.
+fn missed(simulation: Simulation, mutants: &[Mutant], tries: u64) -> Vec<&'static str> {
+    let usual = match simulation {
+        Simulation::Transactions => txn_sim::SEEDS,
+        Simulation::Batches => txn_sim::SEEDS_OF_BATCHES,
+    };
+    let mut missed = Vec::new();
     for &mutant in mutants {
-        let name = mutant.name();
-        let Some(Catch { seed, check }) = hunt(mutant, seeds) else {
+        let (name, first) = (mutant.name(), first_seed_for(mutant));
+        let Some(Failure { seed, why, .. }) = search(simulation, mutant, first..first + tries) else {
             missed.push(name);
             continue;
         };
-        last = last.max(seed - first_seed_for(mutant));
-        let (promise, what, by_history) = (mutant.promise(), mutant.what(), hunt_by_history(mutant));
-        println!("{name}: seed {seed}, {check}");
-        let row = format!(
-            "| `{name}` | {promise} | {} | {check} | {by_history} | {what} |\n",
-            seed + 1
-        );
-        table.push_str(&row);
+        tell(mutant, seed, &why);
+        // The simulation's own test runs the usual seeds.
+        let clean = run_all(simulation, first.max(usual)..seed + 1).err();
+        assert!(clean.is_none(), "without {name}: {clean:?}");
     }
-    if missed.is_empty() {
-        Ok((table, last))
-    } else {
-        Err(missed)
-    }
+    missed
 }
 
-fn seeds() -> u64 {
-    let text = std::env::var("QUORATE_MUTATION_SEEDS").ok();
-    text.map_or(SEEDS, |text| text.parse().expect("a number of seeds"))
+fn tell(mutant: Mutant, seed: u64, why: &str) {
+    let (name, promise, what) = (mutant.name(), mutant.promise(), mutant.what());
+    println!("{name} ({promise}): {what}\n    seed {seed}: {why:.120}");
+}
+
+fn hunted_in(hunts: &[Hunt]) -> Vec<Mutant> {
+    let all = Mutant::ALL.iter().copied();
+    let mutants: Vec<Mutant> = all.filter(|mutant| hunts.contains(&mutant.hunt())).collect();
+    assert!(mutants.len() >= 5, "{} mutants", mutants.len());
+    mutants
+}
+
+fn finds_all(simulation: Simulation, mutants: &[Mutant]) {
+    let tries = std::env::var("QUORATE_MUTATION_SEEDS").ok();
+    let tries = tries.map_or(TRIES, |text| text.parse().expect("a number of seeds"));
+    let missed = missed(simulation, mutants, tries);
+    assert!(missed.is_empty(), "not found within {tries} seeds: {missed:?}");
 }
 
 #[test]
 #[ignore = "extended suite"]
 fn the_simulation_fails_with_every_mutant_and_passes_without() {
     hunting(|| {
-        let hunts = [Hunt::Logs, Hunt::Both, Hunt::SlotsAndLogs, Hunt::Moves];
-        finds_all(Simulation::Transactions, &hunts);
+        let mut mutants = hunted_in(&[Hunt::Logs, Hunt::Both, Hunt::SlotsAndLogs, Hunt::Moves]);
+        mutants.push(Mutant::LeaseKeptAfterSlotsLeft);
+        finds_all(Simulation::Transactions, &mutants);
     });
 }
 
 #[test]
 #[ignore = "extended suite"]
 fn the_simulation_of_batches_fails_with_every_mutant_and_passes_without() {
-    hunting(|| {
-        finds_all(Simulation::Batches, &[Hunt::Batches]);
-    });
+    hunting(|| finds_all(Simulation::Batches, &hunted_in(&[Hunt::Batches])));
 }
 
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_a_follower_that_reads_slots_which_have_left() {
-    hunting(|| {
-        assert_eq!(report(&[Mutant::LeaseKeptAfterSlotsLeft], seeds()).err(), None);
-    });
-}
-
-/// Fails unless the simulation finds all faults of these hunts, and passes as many seeds without a fault.
-#[expect(clippy::panic, reason = "a test fails by panicking")]
-fn finds_all(simulation: Simulation, hunts: &[Hunt]) {
-    let is_hunted = |mutant: &Mutant| hunts.contains(&mutant.hunt());
-    let mutants: Vec<Mutant> = Mutant::ALL.iter().copied().filter(is_hunted).collect();
-    assert!(mutants.len() >= 10, "{} mutants", mutants.len());
-    let (table, last) = report(&mutants, seeds())
-        .unwrap_or_else(|missed| panic!("not found within {} seeds: {missed:?}", seeds()));
-    if prints_table() {
-        println!("{table}");
-    }
-    let clean = run_all(simulation, 0..CLEAN_SEEDS.max(last + 1)).err();
-    assert!(clean.is_none(), "without a mutant: {clean:?}");
-}
-
-/// `tests/machine` makes the same runs without a fault.
+/// `tests/machine/slots.rs` makes the same runs without a fault.
 #[test]
 #[ignore = "extended suite"]
 fn moves_of_slots_fail_with_every_mutant_about_them() {
     hunting(|| {
+        let verdict = |seed: u64| {
+            let why = text_of(panic::catch_unwind(move || run_seed(seed)).err()?.as_ref());
+            is_verdict(&PLACE.take(), &why).then_some((seed, why))
+        };
         let mut missed = Vec::new();
-        let of_slots =
-            |mutant: &&Mutant| matches!(mutant.hunt(), Hunt::Slots | Hunt::SlotsAndLogs | Hunt::Moves);
-        for &mutant in Mutant::ALL.iter().filter(of_slots) {
-            let name = mutant::activate(mutant.name()).expect("a mutant's name").name();
-            let fails = |seed: &u64| {
-                let seed = *seed;
-                panic::catch_unwind(move || run_seed(seed)).is_err()
-            };
-            let found = (0..SEEDS_OF_MOVES).find(fails);
-            mutant::deactivate();
-            match found {
-                Some(seed) => println!(
-                    "| `{name}` | {} | {} | {} |",
-                    mutant.promise(),
-                    seed + 1,
-                    mutant.what()
-                ),
-                None => missed.push(name),
+        for mutant in hunted_in(&[Hunt::Slots, Hunt::SlotsAndLogs, Hunt::Moves]) {
+            mutant::activate(mutant.name()).expect("a mutant's name");
+            match (0..machine::slots::SEEDS).find_map(verdict) {
+                Some((seed, why)) => tell(mutant, seed, &why),
+                None => missed.push(mutant.name()),
             }
+            mutant::deactivate();
         }
-        assert!(
-            missed.is_empty(),
-            "not found within {SEEDS_OF_MOVES} seeds: {missed:?}"
-        );
+        assert!(missed.is_empty(), "not found: {missed:?}");
     });
 }
 
-/// Shows that the simulation's test can fail: no code asks for the fault `inert`, so it must be reported as not found.
+/// Shows that the simulation's test can fail: no code asks for the fault `inert`.
 #[test]
 #[ignore = "extended suite"]
-fn a_mutant_that_is_not_found_fails_the_report() {
-    hunting(|| {
-        assert_eq!(report(&[Mutant::Inert], 200).err(), Some(vec!["inert"]));
-    });
+fn a_mutant_that_is_not_found_is_reported() {
+    hunting(|| assert_eq!(missed(Simulation::Transactions, &[Mutant::Inert], 200), ["inert"]));
 }
 
 #[test]
-fn the_table_in_the_docs_names_every_mutant() {
-    let docs = include_str!("../docs/testing.md");
-    let hunted = Mutant::ALL.iter().filter(|mutant| mutant.hunt() != Hunt::Nobody);
-    let missing: Vec<&str> = hunted
-        .map(|mutant| mutant.name())
-        .filter(|name| !docs.contains(&format!("| `{name}` |")))
-        .collect();
-    assert!(
-        missing.is_empty(),
-        "docs/testing.md lacks {missing:?}: run `{COMMAND}` and paste what it prints"
-    );
+fn a_crash_is_no_catch() {
+    let (test, product) = ("tests/machine/moving.rs", "src/machine/shard/mod.rs");
+    let (verdict, accident) = ("each key is counted once", "attempt to add with overflow");
+    assert!(is_verdict(test, verdict));
+    assert!(!is_verdict(test, accident) && !is_verdict(product, verdict));
+    assert!(!is_catch(Mutant::DecidedTwice, accident));
 }

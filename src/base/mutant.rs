@@ -39,23 +39,23 @@ with_faults_of_transactions! {
     /// Followers replace a leader without a grace period if its link breaks a second time.
     GraceOnlyOnce "grace-only-once" "P9" Nodes;
     /// A lease holder reads the writes of a transaction that may still be aborted.
-    ReadsSeeUndecided "reads-see-undecided" "P1" Leases;
+    ReadsSeeUndecided "reads-see-undecided" "P1" Nodes;
     /// A voter votes after a restart without waiting for a lease that it may have granted.
-    LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Leases;
+    LeaseForgottenAtRestart "lease-forgotten-at-restart" "P1" Nodes;
     /// A voter changes its vote without waiting for its promises, so a follower's lease outlives its leader.
-    LeaseOutlivesLeader "lease-outlives-leader" "P1" Leases;
+    LeaseOutlivesLeader "lease-outlives-leader" "P1" Nodes;
     /// A leader commits an entry that a lease holder has not received.
-    CommitIgnoresHolders "commit-ignores-holders" "P1" Leases;
+    CommitIgnoresHolders "commit-ignores-holders" "P1" Nodes;
     /// A lease holder answers a read although it has received an entry that changes the key.
-    ReceivedEntryIgnored "received-entry-ignored" "P1" Leases;
+    ReceivedEntryIgnored "received-entry-ignored" "P1" Nodes;
     /// A follower that has restarted, or had no lease, takes its own log for all that is committed.
-    LeaseKeptOverRestart "lease-kept-over-restart" "P1" Leases;
+    LeaseKeptOverRestart "lease-kept-over-restart" "P1" Nodes;
     /// A lease holder answers reads of slots that have left its shard.
-    LeaseKeptAfterSlotsLeft "lease-kept-after-slots-left" "P1" Leases;
+    LeaseKeptAfterSlotsLeft "lease-kept-after-slots-left" "P1" Nodes;
     /// A holder uses its lease for as long as it was promised, although its clock may be slow.
-    LeaseWithoutMargin "lease-without-margin" "P1" Leases;
+    LeaseWithoutMargin "lease-without-margin" "P1" Nodes;
     /// A holder counts its lease from when it reads the answer, although it may have been paused since its request.
-    LeaseCountedFromAnswer "lease-counted-from-answer" "P1" Leases;
+    LeaseCountedFromAnswer "lease-counted-from-answer" "P1" Nodes;
     /// A lease holder answers a read of a key that a received entry locks.
     HolderIgnoresPrepares "holder-ignores-prepares" "P1" Logs;
     /// A lease holder answers a read of a key that a parked request may have written.
@@ -67,47 +67,47 @@ with_faults_of_transactions! {
     /// A leader that restarts answers reads as if it were still the leader.
     FoundVoteLeads "found-vote-leads" "P1" Nodes;
     /// After a change of a group's members, reads are still confirmed by a majority of the old ones.
-    OldQuorumCounted "old-quorum-counted" "P1" Members;
+    OldQuorumCounted "old-quorum-counted" "P1" Nodes;
     /// A learner answers reads, and its vote counts for the leader that confirms them.
-    LearnerConfirmsReads "learner-confirms-reads" "P1" Members;
+    LearnerConfirmsReads "learner-confirms-reads" "P1" Nodes;
     /// A replica that was removed from a node and comes back may vote a second time in a term.
-    VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Members;
+    VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Nodes;
     /// A change of the users is acknowledged although nodes that are cut off with a shard's quorum go on with the older ones.
-    UsersIgnoreShards "users-ignore-shards" "P18" Growing;
+    UsersIgnoreShards "users-ignore-shards" "P18" Nodes;
     /// A node that knows of no users serves its clients without a confirmation that there are none.
-    OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Growing;
+    OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Nodes;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.
-    RepairWithoutPeers "repair-without-peers" "P2" Growing;
+    RepairWithoutPeers "repair-without-peers" "P2" Nodes;
     /// The second node of a cluster takes the only replicas of half of the groups.
-    SecondNodeTakesHalf "second-node-takes-half" "P23" Orchestrated;
+    SecondNodeTakesHalf "second-node-takes-half" "P23" Nodes;
     /// An empty node that takes the id of a member counts as having that member's data.
-    TakenPlaceNotRefilled "taken-place-not-refilled" "P23" Orchestrated;
+    TakenPlaceNotRefilled "taken-place-not-refilled" "P23" Nodes;
     /// A new node is caught up although the node that it replaces still has replicas.
-    NewNodeReadyAtOnce "new-node-ready-at-once" "P23" Orchestrated;
+    NewNodeReadyAtOnce "new-node-ready-at-once" "P23" Nodes;
     /// An emptied first node keeps its new cluster when the nodes with the data return.
-    ClaimIgnored "claim-ignored" "P23" Orchestrated;
+    ClaimIgnored "claim-ignored" "P23" Nodes;
     /// A node is linked although its data directory is from before its last refill.
-    OldVolumeAccepted "old-volume-accepted" "P23" Orchestrated;
+    OldVolumeAccepted "old-volume-accepted" "P23" Nodes;
     /// An empty node joins any cluster that dials its address.
-    EmptyNodeTrustsAnyPeer "empty-node-trusts-any-peer" "P27" Neighbours;
+    EmptyNodeTrustsAnyPeer "empty-node-trusts-any-peer" "P27" Nodes;
     /// Empty nodes create a cluster although a node of their config has not answered.
-    SilenceTakenForEmpty "silence-taken-for-empty" "P27" Neighbours;
+    SilenceTakenForEmpty "silence-taken-for-empty" "P27" Nodes;
     /// An empty node whose config names no other creates a cluster before an unanswered call to it can be repeated.
-    FirstNodeListensBriefly "first-node-listens-briefly" "P27" Neighbours;
+    FirstNodeListensBriefly "first-node-listens-briefly" "P27" Nodes;
     /// An empty node whose seeds don't answer joins any cluster that claims it.
-    AnyClaimFollowed "any-claim-followed" "P27" Neighbours;
+    AnyClaimFollowed "any-claim-followed" "P27" Nodes;
     /// A second process of a node replaces the links of the first.
-    CopyLinked "copy-linked" "P27" Neighbours;
+    CopyLinked "copy-linked" "P27" Nodes;
     /// A second process of a node gets its address into the cluster map.
-    CopyAnnounced "copy-announced" "P27" Neighbours;
+    CopyAnnounced "copy-announced" "P27" Nodes;
     /// A node that has lost its disk follows a leader of any term.
-    EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Emptied;
+    EmptiedNodeTakesAnyTerm "emptied-node-takes-any-term" "P2" Nodes;
     /// A node that has lost its disk takes the highest term of a majority, although a candidate may still count on its vote.
-    TermWithoutEntry "term-without-entry" "P2" Emptied;
+    TermWithoutEntry "term-without-entry" "P2" Nodes;
     /// A replica that comes back to a node that has lost its disk meanwhile follows a leader of any term.
-    NewReplicaTakesAnyTerm "new-replica-takes-any-term" "P2" Emptied;
+    NewReplicaTakesAnyTerm "new-replica-takes-any-term" "P2" Nodes;
     /// A node that joins gets the id of one that was removed.
-    IdUsedAgain "id-used-again" "P2" Members;
+    IdUsedAgain "id-used-again" "P2" Nodes;
     /// One replica loses the writes of some entries.
     OneReplicaDiffers "one-replica-differs" "P8" Nodes;
     /// One node uses another ring than the others to find a key's shard.
@@ -121,46 +121,46 @@ with_faults_of_transactions! {
 
     // ── Pipelines
     /// The commands of a pipeline go to all their shards at once.
-    PipelinesUnordered "pipelines-unordered" "P12" Pipelines;
+    PipelinesUnordered "pipelines-unordered" "P12" Nodes;
     /// The reads of a pipeline count although their keys have changed while the shards were asked.
-    PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Pipelines;
+    PipelineReadsUnchecked "pipeline-reads-unchecked" "P12" Nodes;
     /// The writes of a pipeline run although an earlier command has failed.
-    WritesFollowFailure "writes-follow-failure" "P12" Pipelines;
+    WritesFollowFailure "writes-follow-failure" "P12" Nodes;
     /// A gateway keeps sending the write of a client that has given up.
-    AbandonedWritesResent "abandoned-writes-resent" "P12" Abandoned;
+    AbandonedWritesResent "abandoned-writes-resent" "P12" Nodes;
     /// A coordinator keeps preparing the transaction of a client that has given up.
-    AbandonedTransactionsGoOn "abandoned-transactions-go-on" "P12" Abandoned;
+    AbandonedTransactionsGoOn "abandoned-transactions-go-on" "P12" Nodes;
     /// A leader without a quorum queues writes behind its entries in flight.
-    QueuedWithoutQuorum "queued-without-quorum" "P12" Abandoned;
+    QueuedWithoutQuorum "queued-without-quorum" "P12" Nodes;
     /// A node runs the writes that have arrived while it stood still.
-    StallsUnnoticed "stalls-unnoticed" "P12" Abandoned;
+    StallsUnnoticed "stalls-unnoticed" "P12" Nodes;
 
     /// A blocking command replies nil at its timeout without asking its shards.
-    NilUnasked "nil-unasked" "P1" Pipelines;
+    NilUnasked "nil-unasked" "P1" Nodes;
     /// EXEC runs although its WATCH was refused.
-    RefusedWatchForgotten "refused-watch-forgotten" "P14" Pipelines;
+    RefusedWatchForgotten "refused-watch-forgotten" "P14" Nodes;
 
     // ── Blocked clients
     /// A plain write takes the element of a client that was woken for it.
-    WritesOvertakeBlocked "writes-overtake-blocked" "P19" Blocked;
+    WritesOvertakeBlocked "writes-overtake-blocked" "P19" Nodes;
     /// A script or a transaction takes the element of a client that was woken for it.
-    TransactionsOvertakeBlocked "transactions-overtake-blocked" "P19" Blocked;
+    TransactionsOvertakeBlocked "transactions-overtake-blocked" "P19" Nodes;
     /// A pipeline over shards pushes and pops in one step, although a client waits for the key.
-    PipelinesHidePushes "pipelines-hide-pushes" "P19" Blocked;
+    PipelinesHidePushes "pipelines-hide-pushes" "P19" Nodes;
     /// Scripts that push and pop share a commit, although a client waits for the key.
-    BatchesHidePushes "batches-hide-pushes" "P19" Blocked;
+    BatchesHidePushes "batches-hide-pushes" "P19" Nodes;
     /// A batch doesn't tell that one of its jobs has taken the stream entry that another has added.
-    BatchesHideEntries "batches-hide-entries" "P19" Blocked;
+    BatchesHideEntries "batches-hide-entries" "P19" Nodes;
     /// The leader doesn't expect the elements that a prepared `SWAPDB` brings.
-    SwapsHideElements "swaps-hide-elements" "P19" Blocked;
+    SwapsHideElements "swaps-hide-elements" "P19" Nodes;
     /// A push doesn't wait although it only replaces the element of a woken client.
-    PushesReplaceElements "pushes-replace-elements" "P19" Blocked;
+    PushesReplaceElements "pushes-replace-elements" "P19" Nodes;
 
     // ── Loans
     /// Elements whose gateway has died never return.
-    LoansNeverReclaimed "loans-never-reclaimed" "P24" Loans;
+    LoansNeverReclaimed "loans-never-reclaimed" "P24" Nodes;
     /// Elements return although their reply was sent.
-    LoansNeverConfirmed "loans-never-confirmed" "P24" Loans;
+    LoansNeverConfirmed "loans-never-confirmed" "P24" Nodes;
 
     // ── Eviction
     /// A held lock is evicted like any other key.
@@ -184,17 +184,17 @@ with_faults_of_transactions! {
 
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
-    ScriptTimeUnseen "script-time-unseen" "P1" Homes;
+    ScriptTimeUnseen "script-time-unseen" "P1" Nodes;
     /// The TTLs of a script count from its gateway's clock.
-    TtlsByGatewayClock "ttls-by-gateway-clock" "P6" Skewed;
+    TtlsByGatewayClock "ttls-by-gateway-clock" "P6" Nodes;
     /// The time that a script has seen makes keys expire.
-    ScriptTimeExpiresKeys "script-time-expires-keys" "P6" Skewed;
+    ScriptTimeExpiresKeys "script-time-expires-keys" "P6" Nodes;
 
     // ── Commits at a given time
     /// A commit that has run as of some time is accepted at any.
     CommitTimeUnchecked "commit-time-unchecked" "P6" Expiries;
     /// A leader doesn't wait for the time of such a commit, so it hardly ever succeeds.
-    CommitTimeIgnored "commit-time-ignored" "P7" Timed;
+    CommitTimeIgnored "commit-time-ignored" "P7" Nodes;
     /// A sweep hides the writes before it from a commit that has read the whole shard.
     SweepsHideWrites "sweeps-hide-writes" "P1" Expiries;
     /// A commit that has read a hash with expiring fields is accepted whatever has happened to the hash.
@@ -202,21 +202,21 @@ with_faults_of_transactions! {
 
     // ── Reservations
     /// Coordinators hold no transactions back for a script on all keys, so it hardly ever succeeds beside them.
-    CoordinatorsUnreserved "coordinators-unreserved" "P7" Timed;
+    CoordinatorsUnreserved "coordinators-unreserved" "P7" Nodes;
 
     // ── The order of messages
     /// A shard answers, or votes, before the messages of its earlier writes are delivered.
-    AnswersOvertakeMessages "answers-overtake-messages" "P15" Messages;
+    AnswersOvertakeMessages "answers-overtake-messages" "P15" Nodes;
     /// A coordinator lets a transaction's keys be unlocked before its messages are delivered.
-    UnlockedBeforeMessages "unlocked-before-messages" "P15" Messages;
+    UnlockedBeforeMessages "unlocked-before-messages" "P15" Nodes;
     /// `SUBSCRIBE` is confirmed before the other nodes know of it.
-    SubscriptionUnannounced "subscription-unannounced" "P15" Messages;
+    SubscriptionUnannounced "subscription-unannounced" "P15" Nodes;
     /// A new leader takes it that the one before has delivered the messages of all its entries.
-    FailedLeaderTrusted "failed-leader-trusted" "P15" Messages;
+    FailedLeaderTrusted "failed-leader-trusted" "P15" Nodes;
     /// A coordinator logs a commit before its messages are delivered.
-    RecordedBeforeMessages "recorded-before-messages" "P15" Messages;
+    RecordedBeforeMessages "recorded-before-messages" "P15" Nodes;
     /// A leader hands over before its messages are delivered.
-    TransferredBeforeMessages "transferred-before-messages" "P15" Messages;
+    TransferredBeforeMessages "transferred-before-messages" "P15" Nodes;
 
     // ── The gateway's part, again
     /// A gateway that has asked two leaders trusts the second one's "no".
@@ -244,11 +244,11 @@ with_faults_of_transactions! {
 
     // ── Resumable connections
     /// The writes of a step run without its number.
-    StepsUnnumbered "steps-unnumbered" "P4" Steps;
+    StepsUnnumbered "steps-unnumbered" "P4" Nodes;
     /// After a failover, `EXEC` runs as if no key had been watched.
-    LostWatchForgotten "lost-watch-forgotten" "P14" Steps;
+    LostWatchForgotten "lost-watch-forgotten" "P14" Nodes;
     /// The copy of a blocking step waits for an element, although an earlier copy may have taken one.
-    BlockingCopyWaits "blocking-copy-waits" "P4" Steps;
+    BlockingCopyWaits "blocking-copy-waits" "P4" Nodes;
 
     // ── Restores
     /// A replay takes a group whose archive has ended for an idle one.
@@ -276,7 +276,7 @@ with_faults_of_transactions! {
     /// A message for Redis replicas is merged without waiting for earlier writes on other shards.
     MessagesOvertakeWrites "messages-overtake-writes" "P17" Feeds;
     /// The messages of a commit are delivered again if a node has forgotten that commit.
-    ForgottenCommitsDelivered "forgotten-commits-delivered" "P26" Deliveries;
+    ForgottenCommitsDelivered "forgotten-commits-delivered" "P26" Nodes;
     /// Those who wait for a key or cache it don't hear of the writes of a long entry.
     ForkHidesWrites "fork-hides-writes" "P20" Costs;
     /// A command may add any amount of memory.
@@ -300,13 +300,13 @@ with_faults_of_transactions! {
     /// Nights and weekends add up to the quiet time before a merge.
     QuietTimesAddUp "quiet-times-add-up" "P7" Sharding;
     /// A link that is cut or slow never takes a detour.
-    NoDetours "no-detours" "P21" Sick;
+    NoDetours "no-detours" "P21" Nodes;
     /// A sick node keeps its leaderships.
-    SickNodesLead "sick-nodes-lead" "P21" Sick;
+    SickNodesLead "sick-nodes-lead" "P21" Nodes;
     /// A sick node keeps its read leases.
-    SickNodesHoldLeases "sick-nodes-hold-leases" "P21" Sick;
+    SickNodesHoldLeases "sick-nodes-hold-leases" "P21" Nodes;
     /// A sick node stays ready.
-    SickNodesStayReady "sick-nodes-stay-ready" "P21" Sick;
+    SickNodesStayReady "sick-nodes-stay-ready" "P21" Nodes;
     /// A node counts as sick although its peers are just as slow.
-    SickWithoutComparison "sick-without-comparison" "P21" Sick;
+    SickWithoutComparison "sick-without-comparison" "P21" Nodes;
 }

@@ -1,6 +1,6 @@
 //! Runs tests of this program with a deliberate fault. A fault holds for a whole process, so they run in another one.
 
-/// Activates the fault that [`assert_found`] has chosen, if any.
+/// Activates the fault that `QUORATE_MUTANT` names, if any.
 pub fn mutate() {
     #[cfg(any(feature = "mutants", debug_assertions))]
     if let Ok(name) = std::env::var("QUORATE_MUTANT") {
@@ -8,24 +8,42 @@ pub fn mutate() {
     }
 }
 
-/// Asserts that, with each fault of a hunt, one of the tests that `filters` select fails.
+/// Whether a panic in this file is the verdict of a test. A crash of the product or of the test itself would not show that a checker sees
+/// the fault.
+pub fn is_verdict(file: &str, message: &str) -> bool {
+    const ACCIDENTS: [&str; 6] = [
+        "called `",
+        "index out of bounds",
+        "range ",
+        "attempt to ",
+        "no entry found",
+        "internal error",
+    ];
+    let is_of_test = file.starts_with("tests/") || file.contains("test-support/");
+    is_of_test && !ACCIDENTS.iter().any(|accident| message.starts_with(accident))
+}
+
+/// Asserts that, with each fault of a hunt, one of the tests that `filters` select fails by a [verdict](is_verdict).
 #[cfg(any(feature = "mutants", debug_assertions))]
 pub fn assert_found(hunt: quorate_base::mutant::Hunt, filters: &[&str]) {
-    for mutant in quorate_base::Mutant::ALL
-        .iter()
-        .filter(|mutant| mutant.hunt() == hunt)
-    {
+    let all = quorate_base::Mutant::ALL.iter();
+    let hunted: Vec<_> = all.filter(|mutant| mutant.hunt() == hunt).collect();
+    assert!(!hunted.is_empty(), "no mutant is declared for {hunt:?}");
+    for mutant in hunted {
         let output = std::process::Command::new(std::env::current_exe().expect("this test"))
             .args(filters)
             .arg("--include-ignored")
             .env("QUORATE_MUTANT", mutant.name())
+            .env_remove("RUST_TEST_NOCAPTURE")
             .output();
         let said = output.expect("this test can be run").stdout;
-        assert!(
-            String::from_utf8_lossy(&said).contains("test result: FAILED"),
-            "{}",
-            mutant.name()
-        );
+        let said = String::from_utf8_lossy(&said);
+        // Each test has a section of its own. Later panics there follow from the first.
+        let mut panics = (said.split(" stdout ----\n"))
+            .filter_map(|section| section.split_once(" panicked at ")?.1.split_once('\n'));
+        let found = panics.find(|(file, message)| is_verdict(file, message));
+        let name = mutant.name();
+        assert!(found.is_some(), "no checker has found {name}:\n{said}");
     }
 }
 

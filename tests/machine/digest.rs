@@ -194,36 +194,3 @@ proptest! {
         assert_right(&talk.machine);
     }
 }
-
-/// Measures what the digest adds to a SET: `bash tests/extended pure cost --nocapture`.
-#[test]
-#[ignore = "a measurement"]
-#[expect(clippy::disallowed_methods, reason = "measures real time")]
-fn cost_of_the_digest_at_a_set() {
-    const SETS: u32 = 200_000;
-    for bytes in [16, 128, 4096] {
-        let value = "x".repeat(bytes);
-        let requests: Vec<Request> = (0..1000).map(|n| run(&format!("SET key:{n} {value}"))).collect();
-        let batches: Vec<_> = (1..=u64::from(SETS / 100))
-            .map(|n| {
-                let from = (n as usize * 100) % 1000;
-                batch(n, 1000, requests[from..from + 100].to_vec())
-            })
-            .collect();
-        let mut machine = Machine::new(SHARD);
-        let start = std::time::Instant::now();
-        for (index, batch) in (1..).zip(batches) {
-            machine.apply(index, batch);
-        }
-        let apply = start.elapsed() / SETS;
-        // A SET subtracts the old object's hash and adds the new one's.
-        let keyspace = machine.as_shard().expect("a shard").keyspace();
-        let start = std::time::Instant::now();
-        let mut sum = 0;
-        for _ in 0..200 {
-            sum ^= std::hint::black_box(keyspace.digest_by_walk());
-        }
-        let share = start.elapsed() / 200 / 1000;
-        println!("{bytes} bytes: {apply:?} a SET in apply, of which 2 × {share:?} for the digest ({sum:x})");
-    }
-}

@@ -37,7 +37,7 @@ mod rewind;
 mod rules;
 mod scanning;
 mod sessions;
-mod slots;
+pub mod slots;
 mod snapshot;
 mod stamps;
 mod strict;

@@ -12,11 +12,13 @@ use quorate_machine::{
 use crate::machine::moving::run_seed;
 use test_support::talk::*;
 
-const SEEDS: u64 = 50;
+/// The mutants of moves have to be found within these.
+pub const SEEDS: u64 = 300;
 
 #[test]
 #[ignore = "extended suite"]
 fn clients_notice_no_move_of_slots() {
+    test_support::mutants::mutate();
     (0..SEEDS).for_each(run_seed);
 }
 

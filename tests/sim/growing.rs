@@ -4,8 +4,6 @@
 //!   Whenever they are whole, a bit flips in a node's journal or snapshots.
 //! - Lost users: the first coordinator has no quorum, or is cut off from a shard that has one.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -124,19 +122,12 @@ impl World<'_> {
     /// Sends commands to a host's node, and returns whether the last one succeeds.
     pub fn succeeds(&mut self, host: usize, commands: &[&[&str]]) -> bool {
         let commands: Vec<Frame> = commands.iter().map(|words| command(words)).collect();
-        let sent = Rc::new(RefCell::new(None));
-        let sending = Rc::clone(&sent);
-        self.sim
-            .client(format!("once-{}", self.sim.elapsed().as_millis()), async move {
-                let mut client = Client::new(client_address(host));
-                client.timeout = STEP;
-                *sending.borrow_mut() = Some(client.send(&commands).await);
-                Ok(())
-            });
-        while sent.borrow().is_none() {
-            self.step();
-        }
-        matches!(sent.take(), Some(Sent::Replied(replies)) if !matches!(replies.last(), Some(Frame::Error(_))))
+        let sent = self.ask(async move {
+            let mut client = Client::new(client_address(host));
+            client.timeout = STEP;
+            client.send(&commands).await
+        });
+        matches!(sent, Sent::Replied(replies) if !matches!(replies.last(), Some(Frame::Error(_))))
     }
 
     /// The "lost users" scenario.

@@ -1,5 +1,8 @@
-//! Tests the simulation: activates each planted fault that needs whole nodes, and looks for the first seed that
-//! fails.
+//! Tests the simulation: it must find each planted fault that needs whole nodes.
+//!
+//! Each seed of a search also runs without the fault, and has to pass. So if the fault ever gets into the real code, these tests fail.
+
+use std::collections::BTreeSet;
 
 use quorate::base::mutant::{Hunt, Mutant};
 use rand::SeedableRng;
@@ -8,17 +11,193 @@ use rand::rngs::SmallRng;
 use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::profile::Scenario;
+use crate::runs::{PANICS, Series, number_from};
+use crate::series;
 use crate::unpublished::Publisher;
-use crate::{OF_EMPTIED, OF_MEMBERS, OF_SCRIPTS, OF_SHARDS, USUAL, process_for};
 
 /// How many seeds may be tried for each fault; `QUORATE_MUTATION_SEEDS` overrides it.
-const SEEDS: u64 = 400;
-/// How much of the failure's message the table shows.
-const SEEN_CHARS: usize = 70;
+const TRIES: u64 = 60;
+
+const STALE: &str = "a stale read or a lost write";
+const CYCLE: &str = "not strictly serializable";
+/// The assertion of openraft that a follower is never sent a newer entry in the place of a committed one.
+const REPLACED: &str = "assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()";
+
+/// Declares a test for each fault, with the seed at which its search begins, and the findings that count as a catch.
+///
+/// The seed is the one that found the fault last. A change of the server changes all runs, and then the search goes on from there. A finding
+/// is a part of the message of a checker, or of an assertion that guards the broken rule.
+macro_rules! hunts {
+    ($($series:ident { $($mutant:ident: $seed:literal, $($finding:tt)|+;)* })*) => {
+        const HUNTED: &[&str] = &[$($(stringify!($mutant),)*)*];
+        $($(
+            #[test]
+            #[ignore = "extended suite"]
+            fn $mutant() {
+                hunt(stringify!($mutant), &series::$series, $seed, &[$($finding),+]);
+            }
+        )*)*
+    };
+}
+
+hunts! {
+    OF_ABANDONED {
+        abandoned_writes_resent: 0, "an abandoned write has overtaken a later one";
+        abandoned_transactions_go_on: 9, "an abandoned write has overtaken a later one";
+        queued_without_quorum: 0, "an abandoned write has run after the outage";
+        stalls_unnoticed: 2, "an abandoned write has overtaken a later one";
+    }
+    OF_BLOCKED {
+        writes_overtake_blocked: 0, "a blocked client is overtaken";
+        transactions_overtake_blocked: 0, "a blocked client is overtaken";
+        pipelines_hide_pushes: 0, "a blocked client is overtaken";
+        batches_hide_pushes: 0, "a blocked client is overtaken";
+        batches_hide_entries: 0, "a blocked client is overtaken";
+        swaps_hide_elements: 0, "a blocked client is overtaken";
+        pushes_replace_elements: 0, "a blocked client is overtaken";
+    }
+    OF_BUSY_KEYS {
+        reads_claim_nothing: 0, "a read starves";
+    }
+    OF_CLOSES {
+        first_step_writes: 0, "not exactly once: a late copy";
+        unanswered_writes_ignored: 0, "not exactly once: a late copy";
+    }
+    OF_EMPTIED {
+        emptied_node_takes_any_term: 0, "a lost write";
+        term_without_entry: 4, REPLACED | "a lost write";
+        new_replica_takes_any_term: 11, STALE;
+    }
+    OF_EXPIRING {
+        commit_time_ignored: 0, "ABORTED";
+        coordinators_unreserved: 0, "a script is not committed beside writes";
+    }
+    OF_FEEDS {
+        feed_splits_transaction: 1, "the feed has a wrong entry";
+    }
+    OF_FIRST_PASSWORD {
+        open_nodes_never_doubt: 0, "a stranger is served";
+    }
+    OF_GROWTH {
+        users_ignore_shards: 0, "a right is used after its removal";
+        repair_without_peers: 1, "set aside without a quorum";
+    }
+    OF_INCIDENTS {
+        heartbeats_without_quorum: 4, "a write took";
+        grace_only_once: 5, "caused an election";
+    }
+    OF_LEASES {
+        lease_forgotten_at_restart: 91, STALE;
+        lease_outlives_leader: 122, STALE;
+        commit_ignores_holders: 0, STALE;
+        received_entry_ignored: 0, STALE;
+        lease_kept_over_restart: 73, STALE;
+        lease_kept_after_slots_left: 12, STALE;
+        lease_without_margin: 64, STALE;
+        lease_counted_from_answer: 119, STALE;
+    }
+    OF_MEMBERS {
+        old_quorum_counted: 0, STALE;
+        learner_confirms_reads: 1, STALE;
+        vote_forgotten_on_removal: 2, STALE;
+        id_used_again: 71, "is used again";
+    }
+    OF_MESSAGES {
+        answers_overtake_messages: 0, "a message is out of order";
+        unlocked_before_messages: 0, "a message is out of order";
+        subscription_unannounced: 0, "a message is lost";
+    }
+    OF_NEIGHBOURS {
+        empty_node_trusts_any_peer: 1, "a node is in a foreign cluster";
+        silence_taken_for_empty: 1, "a node is in a second cluster";
+        first_node_listens_briefly: 0, "a node is in a second cluster";
+        any_claim_followed: 0, "a node is in a foreign cluster";
+        copy_linked: 0, "a copy of a node";
+        copy_announced: 0, REPLACED | "a copy of a node";
+    }
+    OF_ORCHESTRATORS {
+        second_node_takes_half: 0, "a replica is missing";
+        taken_place_not_refilled: 0, "counts as a voter";
+        new_node_ready_at_once: 0, "a replica is missing";
+        claim_ignored: 0, "two clusters serve side by side";
+        old_volume_accepted: 0, REPLACED | "a lost write";
+    }
+    OF_PIPELINES {
+        pipelines_unordered: 0, CYCLE;
+        pipeline_reads_unchecked: 0, CYCLE;
+        writes_follow_failure: 2, CYCLE;
+        nil_unasked: 0, "XREAD has found nothing";
+        refused_watch_forgotten: 0, "EXEC has run";
+    }
+    OF_REDELIVERY {
+        loans_never_reclaimed: 0, "a popped job is lost";
+        loans_never_confirmed: 0, "a popped element comes twice";
+    }
+    OF_RELEASES {
+        upgrade_not_confirmed: 1, "at the end of an upgrade, the copies";
+    }
+    OF_REPUBLISHED {
+        forgotten_commits_delivered: 0, "a message comes twice";
+    }
+    OF_SCRIPTS {
+        script_time_unseen: 8, "a script's time";
+        silent_home_taken_for_abort: 18, CYCLE;
+    }
+    OF_SHARDS {
+        slot_served_by_two: 3, "a token is lost or duplicated" | CYCLE;
+        versions_dont_rise: 3, "is granted with token";
+        reply_left_behind: 1, "is executed again";
+        barrier_stays: 0, "slots stay closed";
+    }
+    OF_SICKNESS {
+        no_detours: 0, "a false alarm";
+        sick_nodes_lead: 1, "bad service";
+        sick_nodes_hold_leases: 1, "bad service";
+        sick_nodes_stay_ready: 1, "a sick node is ready";
+        sick_without_comparison: 2, "a false alarm";
+    }
+    OF_SKEW {
+        ttls_by_gateway_clock: 0, "a TTL is too long";
+        script_time_expires_keys: 0, "a TTL is too short";
+    }
+    OF_STEPS {
+        steps_unnumbered: 0, "not exactly once";
+        lost_watch_forgotten: 0, "EXEC has run";
+        blocking_copy_waits: 0, "not exactly once: a pop";
+    }
+    OF_UNANSWERED {
+        requests_unnumbered: 0, "increments acknowledged";
+        unknown_told_as_refused: 0, "increments acknowledged";
+    }
+    OF_UNDECIDED {
+        reads_see_undecided: 0, STALE;
+    }
+    OF_UNPUBLISHED {
+        failed_leader_trusted: 0, "a message is lost with its leader";
+        recorded_before_messages: 1, "a message is lost with its leader";
+        transferred_before_messages: 23, "a message is lost with its leader";
+    }
+    SWARM {
+        reads_pass_later_locks: 93, CYCLE;
+    }
+    USUAL {
+        sync_skipped: 1, "the journal ends before";
+        acknowledged_before_write: 82, REPLACED | "a lost write";
+        vote_not_waited_for: 152, REPLACED | "a lost write";
+        read_without_quorum: 0, STALE;
+        read_anywhere: 0, STALE;
+        follower_reads_unasked: 8, STALE;
+        found_vote_leads: 76, STALE;
+        one_replica_differs: 6, "this replica differs from the others";
+        stale_ring: 2, "only half of transaction" | CYCLE;
+        records_follow_keys: 10, "of a numbered request";
+        stamped_value_lost: 5, "a token is lost or duplicated" | CYCLE;
+    }
+}
 
 /// The scenario that was staged for a fault. The search skips the seeds of others, which hardly ever find it.
-fn scenario_for(mutant: Mutant) -> Option<Scenario> {
-    match mutant.name() {
+fn scenario_for(mutant: &str) -> Option<Scenario> {
+    match mutant {
         "vote-not-waited-for" | "found-vote-leads" | "acknowledged-before-write" => Some(Scenario::Amnesia),
         "commit-ignores-holders" | "received-entry-ignored" | "lease-without-margin" => {
             Some(Scenario::Leasing(Trial::Deaf))
@@ -38,315 +217,47 @@ fn scenario_for(mutant: Mutant) -> Option<Scenario> {
     }
 }
 
-/// Where the search begins. For faults that few seeds find, this is the seed that found them last; any other only takes longer.
-fn first_seed_for(mutant: Mutant) -> u64 {
-    match mutant.name() {
-        "vote-not-waited-for" => 152,
-        "lease-outlives-leader" => 122,
-        "lease-counted-from-answer" => 119,
-        "reads-pass-later-locks" => 93,
-        "lease-forgotten-at-restart" => 91,
-        "found-vote-leads" | "acknowledged-before-write" => 76,
-        "lease-kept-over-restart" => 73,
-        "id-used-again" => 71,
-        "lease-without-margin" => 64,
-        "transferred-before-messages" => 23,
-        "silent-home-taken-for-abort" => 18,
-        "lease-kept-after-slots-left" => 12,
-        "new-replica-takes-any-term" => 11,
-        "records-follow-keys" => 10,
-        "script-time-unseen" | "abandoned-transactions-go-on" | "follower-reads-unasked" => 8,
-        "one-replica-differs" => 6,
-        "stamped-value-lost" => 5,
-        "term-without-entry" => 4,
-        "versions-dont-rise" | "slot-served-by-two" => 3,
-        "vote-forgotten-on-removal" | "stale-ring" | "sick-without-comparison" => 2,
-        "feed-splits-transaction"
-        | "repair-without-peers"
-        | "empty-node-trusts-any-peer"
-        | "silence-taken-for-empty"
-        | "sick-nodes-lead"
-        | "sick-nodes-hold-leases"
-        | "sick-nodes-stay-ready" => 1,
-        _ => 0,
-    }
+fn hunt(test: &str, series: &Series, first: u64, findings: &[&str]) {
+    let mutant = test.replace('_', "-");
+    let tries = number_from("QUORATE_MUTATION_SEEDS").unwrap_or(TRIES);
+    let drawn = |seed| (series.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario;
+    let is_staged = |seed: &u64| scenario_for(&mutant).is_none_or(|staged| drawn(*seed) == staged);
+    let staged = (first..first + 1000 * tries).filter(is_staged);
+    search(&mutant, series, staged.take(tries as usize), findings);
 }
 
-/// The first seed that fails, and the beginning of its message.
-fn hunt(mutant: Mutant, seeds: u64) -> Option<(u64, String)> {
-    let runs = match mutant.hunt() {
-        _ if matches!(mutant, Mutant::RequestsUnnumbered | Mutant::UnknownToldAsRefused) => {
-            &crate::OF_UNANSWERED
-        }
-        _ if matches!(mutant, Mutant::HeartbeatsWithoutQuorum | Mutant::GraceOnlyOnce) => {
-            &crate::OF_INCIDENTS
-        }
-        Hunt::Busy => &crate::OF_BUSY_KEYS,
-        Hunt::Sick => &crate::OF_SICKNESS,
-        Hunt::Steps => &crate::OF_STEPS,
-        Hunt::Closes => &crate::OF_CLOSES,
-        Hunt::Deliveries => &crate::OF_REPUBLISHED,
-        Hunt::Swarm => &crate::SWARM,
-        Hunt::Skewed => &crate::OF_SKEW,
-        Hunt::Abandoned => &crate::OF_ABANDONED,
-        _ if mutant == Mutant::OpenNodesNeverDoubt => &crate::OF_FIRST_PASSWORD,
-        Hunt::Members => &OF_MEMBERS,
-        Hunt::Emptied => &OF_EMPTIED,
-        Hunt::Growing => &crate::OF_GROWTH,
-        Hunt::Orchestrated => &crate::OF_ORCHESTRATORS,
-        Hunt::Neighbours => &crate::OF_NEIGHBOURS,
-        Hunt::Moves => &OF_SHARDS,
-        Hunt::Homes => &OF_SCRIPTS,
-        Hunt::Pipelines => &crate::OF_PIPELINES,
-        Hunt::Blocked => &crate::OF_BLOCKED,
-        Hunt::Loans => &crate::OF_REDELIVERY,
-        Hunt::Timed => &crate::OF_EXPIRING,
-        Hunt::Feeds => &crate::OF_FEEDS,
-        Hunt::Leases if mutant == Mutant::ReadsSeeUndecided => &crate::OF_UNDECIDED,
-        Hunt::Leases => &crate::OF_LEASES,
-        Hunt::Messages if scenario_for(mutant).is_some() => &crate::OF_UNPUBLISHED,
-        Hunt::Messages => &crate::OF_MESSAGES,
-        _ => &USUAL,
-    };
-    let first = first_seed_for(mutant);
-    let drawn = |seed| (runs.draw)(seed, &mut SmallRng::seed_from_u64(seed)).scenario;
-    let is_staged = |seed: &u64| scenario_for(mutant).is_none_or(|staged| drawn(*seed) == staged);
-    (first..first + seeds).filter(is_staged).find_map(|seed| {
-        let output = process_for(runs, seed)
-            .env("QUORATE_MUTANT", mutant.name())
-            .env("RUST_BACKTRACE", "0")
-            .output()
-            .expect("this test can be run");
-        let said = String::from_utf8_lossy(&output.stdout);
-        let (_, why) = said.lines().find_map(|line| line.split_once(" panics: "))?;
-        Some((seed, why.chars().take(SEEN_CHARS).collect()))
-    })
-}
-
-/// Each of these faults has a scenario of its own, so they are found at once.
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_the_faults_of_nodes_that_lose_their_disks() {
-    for (mutant, seed) in [
-        (Mutant::EmptiedNodeTakesAnyTerm, 0),
-        (Mutant::TermWithoutEntry, 4),
-        (Mutant::NewReplicaTakesAnyTerm, 11),
-    ] {
-        let found = hunt(mutant, OF_EMPTIED.seeds);
-        println!("{}: {found:?}", mutant.name());
-        assert_eq!(found.map(|(seed, _)| seed), Some(seed), "{}", mutant.name());
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_every_planted_fault_of_whole_nodes() {
-    let seeds = crate::number_from("QUORATE_MUTATION_SEEDS").unwrap_or(SEEDS);
-    // The other tests of this file hunt the rest.
-    let of_nodes = Mutant::ALL.iter().filter(|mutant| {
-        matches!(
-            mutant.hunt(),
-            Hunt::Nodes
-                | Hunt::Members
-                | Hunt::Both
-                | Hunt::Moves
-                | Hunt::Homes
-                | Hunt::Leases
-                | Hunt::Growing
-                | Hunt::Orchestrated
-                | Hunt::Swarm
-                | Hunt::Busy
-                | Hunt::Abandoned
-                | Hunt::Skewed
-        )
-    });
-    let mut missed = Vec::new();
-    println!("| mutant | breaks | seed | what was seen | what it does |\n|---|---|---|---|---|");
-    for &mutant in of_nodes {
-        let (name, promise, what) = (mutant.name(), mutant.promise(), mutant.what());
-        match hunt(mutant, seeds) {
-            Some((seed, seen)) => println!("| `{name}` | {promise} | {seed} | {seen} | {what} |"),
-            None => missed.push(name),
+/// Fails unless a run with the fault ends in one of the findings.
+fn search(mutant: &str, series: &Series, seeds: impl IntoIterator<Item = u64>, findings: &[&str]) {
+    for seed in seeds {
+        series.run(seed);
+        let output = series.process(seed).env("QUORATE_MUTANT", mutant).output();
+        let said = output.expect("this test can be run").stdout;
+        let said = String::from_utf8_lossy(&said);
+        // Later panics follow from the first.
+        let Some((_, why)) = said.lines().find_map(|line| line.split_once(PANICS)) else {
+            continue;
+        };
+        println!("{mutant}: seed {seed}: {why:.200}");
+        if findings.iter().any(|finding| why.contains(finding)) {
+            return;
         }
     }
-    assert!(missed.is_empty(), "not found within {seeds} seeds: {missed:?}");
+    panic!("the runs with {mutant} end in none of {findings:?}");
+}
+
+#[test]
+fn every_fault_of_whole_nodes_is_hunted() {
+    let hunted: BTreeSet<String> = HUNTED.iter().map(|test| test.replace('_', "-")).collect();
+    let of_nodes = |mutant: &&Mutant| matches!(mutant.hunt(), Hunt::Nodes | Hunt::Both | Hunt::Moves);
+    let names = Mutant::ALL.iter().filter(of_nodes).map(|mutant| mutant.name());
+    let missing: Vec<&str> = names.filter(|name| !hunted.contains(*name)).collect();
+    assert!(missing.is_empty(), "add {missing:?} to `hunts!`");
 }
 
 #[test]
 #[ignore = "extended suite"]
-fn the_simulation_finds_nodes_in_the_wrong_cluster() {
-    for (mutant, failure) in [
-        (Mutant::EmptyNodeTrustsAnyPeer, "a node is in a foreign cluster"),
-        (Mutant::AnyClaimFollowed, "a node is in a foreign cluster"),
-        (Mutant::SilenceTakenForEmpty, "a node is in a second cluster"),
-        (Mutant::FirstNodeListensBriefly, "a node is in a second cluster"),
-        (Mutant::CopyLinked, "a copy of a node"),
-        // The copy lacks acknowledged entries, which openraft may notice before the checker does.
-        (Mutant::CopyAnnounced, ""),
-    ] {
-        let found = hunt(mutant, 1);
-        println!("{}: {found:?}", mutant.name());
-        assert!(
-            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
-            "{}",
-            mutant.name()
-        );
-    }
-}
-
-/// Most seeds find each of them, and a search ends at the first.
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_the_faults_of_pipelines() {
-    for (mutant, failure) in [
-        (Mutant::PipelinesUnordered, "not strictly serializable"),
-        (Mutant::PipelineReadsUnchecked, "not strictly serializable"),
-        (Mutant::WritesFollowFailure, "not strictly serializable"),
-        (Mutant::NilUnasked, "XREAD has found nothing"),
-        (Mutant::RefusedWatchForgotten, "EXEC has run"),
-    ] {
-        let found = hunt(mutant, 8);
-        println!("{}: {found:?}", mutant.name());
-        let is_by_checker = |(_, seen): &(u64, String)| seen.starts_with(failure);
-        assert!(
-            found.as_ref().is_some_and(is_by_checker),
-            "{}: {found:?}",
-            mutant.name()
-        );
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_the_faults_of_resumable_connections() {
-    for (mutant, failure) in [
-        (Mutant::FirstStepWrites, "not exactly once: a late copy"),
-        (Mutant::UnansweredWritesIgnored, "not exactly once: a late copy"),
-        (Mutant::StepsUnnumbered, "not exactly once"),
-        (Mutant::LostWatchForgotten, "EXEC has run"),
-        (Mutant::BlockingCopyWaits, "not exactly once: a pop"),
-    ] {
-        let found = hunt(mutant, 2);
-        println!("{}: {found:?}", mutant.name());
-        assert!(
-            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
-            "{}",
-            mutant.name()
-        );
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_a_feed_that_splits_a_transaction() {
-    let found = hunt(Mutant::FeedSplitsTransaction, 4);
-    let is_by_consumer = |(_, seen): &(u64, String)| seen.starts_with("the feed has a wrong entry");
-    assert!(found.as_ref().is_some_and(is_by_consumer), "{found:?}");
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_a_script_whose_time_goes_back() {
-    let found = hunt(Mutant::ScriptTimeUnseen, 4);
-    let is_by_time = |(_, seen): &(u64, String)| seen.starts_with("a script's time");
-    assert!(found.as_ref().is_some_and(is_by_time), "{found:?}");
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_messages_that_are_late_or_lost() {
-    for (mutant, failure) in [
-        (Mutant::AnswersOvertakeMessages, "a message is out of order"),
-        (Mutant::UnlockedBeforeMessages, "a message is out of order"),
-        (Mutant::SubscriptionUnannounced, "a message is lost"),
-        (Mutant::ForgottenCommitsDelivered, "a message comes twice"),
-    ] {
-        let found = hunt(mutant, 12);
-        println!("{}: {found:?}", mutant.name());
-        assert!(
-            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
-            "{}",
-            mutant.name()
-        );
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_messages_that_are_lost_with_their_leader() {
-    for mutant in [
-        Mutant::FailedLeaderTrusted,
-        Mutant::RecordedBeforeMessages,
-        Mutant::TransferredBeforeMessages,
-    ] {
-        let found = hunt(mutant, 120);
-        println!("{}: {found:?}", mutant.name());
-        let is_lost = |(_, seen): (u64, String)| seen.starts_with("a message is lost with its leader");
-        assert!(found.is_some_and(is_lost), "{}", mutant.name());
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_lost_and_doubled_jobs() {
-    for (mutant, failure) in [
-        (Mutant::LoansNeverReclaimed, "a popped job is lost"),
-        (Mutant::LoansNeverConfirmed, "a popped element comes twice"),
-    ] {
-        let found = hunt(mutant, 8);
-        println!("{}: {found:?}", mutant.name());
-        assert!(
-            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
-            "{}",
-            mutant.name()
-        );
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_writes_that_overtake_blocked_clients() {
-    for &mutant in Mutant::ALL.iter().filter(|mutant| mutant.hunt() == Hunt::Blocked) {
-        let found = hunt(mutant, 2);
-        println!("{}: {found:?}", mutant.name());
-        let is_overtaken = |(_, seen): (u64, String)| seen.starts_with("a blocked client is overtaken");
-        assert!(found.is_some_and(is_overtaken), "{}", mutant.name());
-    }
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_a_leader_that_ignores_the_time_of_a_commit() {
-    let found = hunt(Mutant::CommitTimeIgnored, 1);
-    println!("{found:?}");
-    assert!(found.is_some_and(|(_, seen)| seen.contains("ABORTED")));
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_a_coordinator_that_ignores_a_reservation() {
-    let found = hunt(Mutant::CoordinatorsUnreserved, 1);
-    println!("{found:?}");
-    assert!(found.is_some_and(|(_, seen)| seen.starts_with("a script is not committed beside writes")));
-}
-
-#[test]
-#[ignore = "extended suite"]
-fn the_simulation_finds_sick_nodes_that_are_treated_wrongly() {
-    for (mutant, failure) in [
-        // One end of the cut link steps aside instead.
-        (Mutant::NoDetours, "a false alarm"),
-        (Mutant::SickNodesLead, "bad service"),
-        (Mutant::SickNodesHoldLeases, "bad service"),
-        (Mutant::SickNodesStayReady, "a sick node is ready"),
-        (Mutant::SickWithoutComparison, "a false alarm"),
-    ] {
-        let found = hunt(mutant, 1);
-        println!("{}: {found:?}", mutant.name());
-        assert!(
-            found.is_some_and(|(_, seen)| seen.starts_with(failure)),
-            "{}",
-            mutant.name()
-        );
-    }
+#[should_panic(expected = "end in none of")]
+fn a_failure_of_another_kind_is_no_catch() {
+    let series = &series::OF_UNANSWERED;
+    search("requests-unnumbered", series, [0], &["a message comes twice"]);
 }

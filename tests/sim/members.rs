@@ -1,7 +1,6 @@
 //! What an operator does in runs in which the cluster's members change: starts nodes that join, sends commands, and looks at the cluster
 //! map, of which each node keeps the newest on its disk.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -113,25 +112,17 @@ impl World<'_> {
 
     /// What `QUORATE STATUS` says at these hosts. `Null` for a node that doesn't answer.
     pub fn statuses(&mut self, hosts: &[usize]) -> Vec<Value> {
-        let found = Rc::new(RefCell::new(Vec::new()));
-        let done = Rc::new(Cell::new(false));
-        let (finding, ending) = (Rc::clone(&found), Rc::clone(&done));
         let nodes: Vec<SocketAddr> = hosts.iter().map(|&host| client_address(host)).collect();
-        let name = format!("status-{}", self.sim.elapsed().as_millis());
-        self.sim.client(name, async move {
+        self.ask(async move {
+            let mut found = Vec::new();
             for node in nodes {
                 let status = Client::new(node).done(&["QUORATE", "STATUS"]).await;
                 let status = status.as_ref().and_then(text);
                 let status = status.map(|json| serde_json::from_str(&json).expect("a status is JSON"));
-                finding.borrow_mut().push(status.unwrap_or(Value::Null));
+                found.push(status.unwrap_or(Value::Null));
             }
-            ending.set(true);
-            Ok(())
-        });
-        while !done.get() {
-            self.step();
-        }
-        found.take()
+            found
+        })
     }
 
     /// Starts a node that joins the cluster, on a host that runs nothing.

@@ -4,8 +4,6 @@
 //! The checker reads all disks: a node of the first cluster has that one's id or none, and no other node has it. It also asks the nodes for
 //! a key that names their cluster.
 
-use std::cell::RefCell;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -59,14 +57,8 @@ impl World<'_> {
 
     /// The name of the cluster whose keys a host serves.
     fn served_at(&mut self, host: usize) -> Option<String> {
-        let name = format!("home-{host}-{}", self.sim.elapsed().as_millis());
-        let found = Rc::new(RefCell::new(None));
-        let finding = Rc::clone(&found);
-        self.run_client(&name, async move {
-            let reply = Client::new(client_address(host)).done(&["GET", "home"]).await;
-            *finding.borrow_mut() = reply.map(|reply| text(&reply).unwrap_or_default());
-        });
-        found.take()
+        let reply = self.ask(async move { Client::new(client_address(host)).done(&["GET", "home"]).await });
+        reply.map(|reply| text(&reply).unwrap_or_default())
     }
 
     /// Runs for a time, and checks the disks meanwhile. The nodes on `strangers` are not the first cluster's.

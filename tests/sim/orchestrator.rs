@@ -2,7 +2,6 @@
 //! replaces one by a machine with another address, adds one, or has one removed. An emptied machine may be silent before and after its
 //! start (P27). Beside it, clients run the usual workload. `neighbours.rs` adds reused addresses, copies and a second cluster.
 
-use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -70,36 +69,28 @@ async fn has_caught_up(host: usize) -> std::io::Result<bool> {
 impl World<'_> {
     /// Waits until each node has passed its probe, or has ended because it was removed.
     pub fn wait_for_probes(&mut self) {
-        let (hosts, done) = (self.running().into_iter(), Rc::new(Cell::new(false)));
-        let hosts: Vec<_> = hosts
+        let hosts: Vec<_> = (self.running().into_iter())
             .map(|host| (host, Rc::clone(&self.hosts[host].removed)))
             .collect();
-        let ending = Rc::clone(&done);
-        self.sim
-            .client(format!("probes-{}", self.sim.elapsed().as_millis()), async move {
-                let each = hosts.into_iter().map(|(host, removed)| async move {
-                    let end = tokio::time::Instant::now() + STEP;
-                    while !removed.get()
-                        && !matches!(
-                            tokio::time::timeout(20 * PROBE_EVERY, has_caught_up(host)).await,
-                            Ok(Ok(true))
-                        )
-                    {
-                        assert!(
-                            tokio::time::Instant::now() < end,
-                            "host {} never passes its probe",
-                            host + 1
-                        );
-                        tokio::time::sleep(PROBE_EVERY).await;
-                    }
-                });
-                futures::future::join_all(each).await;
-                ending.set(true);
-                Ok(())
+        self.ask(async move {
+            let each = hosts.into_iter().map(|(host, removed)| async move {
+                let end = tokio::time::Instant::now() + STEP;
+                while !removed.get()
+                    && !matches!(
+                        tokio::time::timeout(20 * PROBE_EVERY, has_caught_up(host)).await,
+                        Ok(Ok(true))
+                    )
+                {
+                    assert!(
+                        tokio::time::Instant::now() < end,
+                        "host {} never passes its probe",
+                        host + 1
+                    );
+                    tokio::time::sleep(PROBE_EVERY).await;
+                }
             });
-        while !done.get() {
-            self.step();
-        }
+            futures::future::join_all(each).await;
+        });
         for host in self.running() {
             if self.hosts[host].removed.get() {
                 self.clear(host);

@@ -11,10 +11,10 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
-use crate::Stats;
 use crate::client::{Sent, Verdict, verdict};
 use crate::lists::parse_list;
 use crate::profile::{Profile, Scenario, config};
+use crate::runs::Stats;
 use crate::spreading::SPREAD;
 use crate::workload::Worker;
 use crate::world::{World, gateways};

@@ -15,6 +15,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::sync::watch;
 use turmoil::Sim;
 
+use crate::asking::Question;
 use crate::disk::SnapshotFaults;
 use crate::history::{History, Shared};
 use crate::hosts::{DriftingClock, Host};
@@ -41,6 +42,8 @@ pub struct World<'a> {
     pub rng: SmallRng,
     pub rollout: Rollout,
     pub stop: Rc<Cell<bool>>,
+    /// `None` until the first [`World::ask`].
+    pub question: Option<Question>,
     /// Why nodes ended that had no reason to.
     ended: Rc<RefCell<Vec<String>>>,
 }
@@ -85,6 +88,7 @@ impl World<'_> {
             rng,
             rollout: Rollout::FIRST,
             stop: Rc::default(),
+            question: None,
             ended: Rc::default(),
         };
         world

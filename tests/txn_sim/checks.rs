@@ -43,6 +43,8 @@ use super::op::{Observed, Outcome, State};
 use super::workload::{ACCOUNTS, FIRST_MONEY, Kind, accounts, pair, tokens};
 use super::world::World;
 
+/// Begins the message of a failed check.
+pub const BREACH: &str = "failed check ";
 /// Whether only the history checkers are active.
 static JUDGE_ALONE: AtomicBool = AtomicBool::new(false);
 const JUDGES: [&str; 2] = ["strict serializability", "linearizability"];
@@ -61,7 +63,7 @@ pub fn check(holds: bool, name: &str, why: impl FnOnce() -> String) {
 
 #[expect(clippy::panic, reason = "a run fails by panicking")]
 fn breach(name: &str, why: &str) {
-    panic!("{name}: {why}");
+    panic!("{BREACH}{name}: {why}");
 }
 
 /// The first answer that the logs gave for each transaction and request.

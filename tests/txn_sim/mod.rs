@@ -16,7 +16,7 @@
 mod barriers;
 mod batches;
 mod calls;
-mod checks;
+pub mod checks;
 mod deadlock;
 mod feed;
 mod follower;
@@ -40,15 +40,15 @@ mod strict;
 mod workload;
 mod world;
 
-pub use checks::judge_alone;
+use checks::judge_alone;
 use log::digest;
 use sim::{Failure, Simulation, run, run_all};
 use world::World;
 
 /// For `cargo test`. The extended suite runs the others.
 const FEW_SEEDS: u64 = 50;
-const SEEDS: u64 = 6000;
-const SEEDS_OF_BATCHES: u64 = 2600;
+pub const SEEDS: u64 = 6000;
+pub const SEEDS_OF_BATCHES: u64 = 2600;
 /// A series of so many runs has to reach each bound that it draws.
 const SEEDS_FOR_BOUNDS: u64 = 1000;
 /// How many of its last events a failing run prints.
@@ -58,17 +58,6 @@ fn number_from(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
     Some(text.parse().expect("a number"))
 }
-
-/// Activates the planted fault that `QUORATE_MUTANT` names.
-#[cfg(any(feature = "mutants", debug_assertions))]
-fn plant() {
-    if let Ok(name) = std::env::var("QUORATE_MUTANT") {
-        quorate_base::mutant::activate(&name).expect("a mutant's name");
-    }
-}
-
-#[cfg(not(any(feature = "mutants", debug_assertions)))]
-fn plant() {}
 
 #[test]
 fn a_few_runs_of_transactions_are_consistent() {
@@ -103,17 +92,18 @@ fn batches_stay_consistent_under_random_faults() {
 /// Runs the seeds that the environment asks for, or else so many `seeds`. Fails unless the runs contained enough of every `wanted` kind of
 /// event: a simulation in which nothing happens proves nothing.
 fn simulate(simulation: Simulation, seeds: u64, wanted: &[&str]) {
-    plant();
+    test_support::mutants::mutate();
     judge_alone(std::env::var_os("QUORATE_SIM_JUDGE").is_some());
     if let Some(seed) = number_from("QUORATE_SIM_SEED") {
         simulation
             .run(seed, true)
-            .unwrap_or_else(|failure| fail(&failure));
+            .unwrap_or_else(|failure| fail(simulation, &failure));
         return;
     }
     let first = number_from("QUORATE_SIM_FIRST").unwrap_or(0);
     let seeds = number_from("QUORATE_SIM_SEEDS").unwrap_or(seeds);
-    let stats = run_all(simulation, first..first + seeds).unwrap_or_else(|failure| fail(&failure));
+    let stats =
+        run_all(simulation, first..first + seeds).unwrap_or_else(|failure| fail(simulation, &failure));
     println!("{seeds} runs: {:?}", stats.0);
     for what in wanted {
         let seen = stats.0.get(what).copied().unwrap_or(0);
@@ -128,7 +118,7 @@ fn simulate(simulation: Simulation, seeds: u64, wanted: &[&str]) {
 }
 
 #[expect(clippy::panic, reason = "a test fails by panicking")]
-fn fail(failure: &Failure) -> ! {
+fn fail(simulation: Simulation, failure: &Failure) -> ! {
     let seed = failure.seed;
     let from = failure.story.len().saturating_sub(STORY_LINES);
     for line in &failure.story[from..] {
@@ -139,7 +129,8 @@ fn fail(failure: &Failure) -> ! {
         .iter()
         .filter_map(|name| Some(format!("{name}={} ", std::env::var(name).ok()?)));
     let also: String = also.collect();
-    println!("    {also}QUORATE_SIM_SEED={seed} cargo test --test pure a_few_runs -- --nocapture");
+    let test = format!("a_few_runs_of_{simulation:?}").to_lowercase();
+    println!("    {also}QUORATE_SIM_SEED={seed} cargo test --test pure {test} -- --nocapture");
     panic!("seed {seed}: {}", failure.why);
 }
 
@@ -254,7 +245,7 @@ const BATCH_EVENTS: &[&str] = &[
 
 #[test]
 fn the_same_seed_replays_the_same_run() {
-    let story = |seed| run(seed, true).unwrap_or_else(|failure| fail(&failure));
+    let story = |seed| run(seed, true).unwrap_or_else(|failure| fail(Simulation::Transactions, &failure));
     for seed in 0..20 {
         let [one, other] = [story(seed), story(seed)];
         assert_eq!(one.trace, other.trace, "seed {seed}");
@@ -268,7 +259,7 @@ fn the_same_seed_replays_the_same_run() {
 
 #[test]
 fn the_same_seed_replays_the_same_batches() {
-    let story = |seed| batches::run(seed, true).unwrap_or_else(|failure| fail(&failure));
+    let story = |seed| batches::run(seed, true).unwrap_or_else(|failure| fail(Simulation::Batches, &failure));
     for seed in 0..20 {
         assert_eq!(story(seed), story(seed), "seed {seed}");
     }

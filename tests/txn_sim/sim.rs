@@ -43,7 +43,7 @@ pub fn is_aged(seed: u64) -> bool {
 #[derive(Debug)]
 pub struct Failure {
     pub seed: u64,
-    /// Begins with the name of the failed check, or is the message of an assertion in the product.
+    /// Names the failed check, or is the message of an assertion in the product.
     pub why: String,
     pub story: Vec<String>,
 }

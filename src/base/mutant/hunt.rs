@@ -13,38 +13,8 @@ pub enum Hunt {
     Logs,
     /// `tests/txn_sim`, in the runs with schedulers.
     Batches,
-    /// `tests/sim`: whole nodes, with Raft and disks.
+    /// `tests/sim`: whole nodes, with Raft and disks. `tests/sim/hunt.rs` names the runs and the finding.
     Nodes,
-    /// `tests/sim`, in the runs in which the cluster's members change.
-    Members,
-    /// `tests/sim`, in the runs in which scripts of all nodes use the same keys.
-    Homes,
-    /// `tests/sim`, in the runs in which a node loses its disk.
-    Emptied,
-    /// `tests/sim`, in the runs in which a cluster grows from one node.
-    Growing,
-    /// `tests/sim`, in the runs in which clients send pipelines.
-    Pipelines,
-    /// `tests/sim`, in the runs in which transactions publish messages.
-    Messages,
-    /// `tests/sim`, in the runs in which all nodes read under leases.
-    Leases,
-    /// `tests/sim/swarm.rs`.
-    Swarm,
-    /// `tests/sim/busy.rs`.
-    Busy,
-    /// `tests/sim/abandoned.rs`.
-    Abandoned,
-    /// `tests/sim/resuming.rs`.
-    Steps,
-    /// `tests/sim/orchestrator.rs`.
-    Orchestrated,
-    /// `tests/sim/neighbours.rs`.
-    Neighbours,
-    /// `tests/sim/sick.rs`.
-    Sick,
-    /// `tests/sim/skewed.rs`.
-    Skewed,
     /// `tests/machine/large_replies.rs`.
     Replies,
     /// `tests/machine/snapshot.rs`.
@@ -57,24 +27,14 @@ pub enum Hunt {
     Repairs,
     /// `tests/machine/feeds.rs`.
     Feeds,
-    /// `tests/sim/blocked.rs`.
-    Blocked,
-    /// `tests/sim/redelivery.rs`.
-    Loans,
-    /// `tests/sim/expiring.rs`.
-    Timed,
     /// `tests/machine/expiry.rs`.
     Expiries,
     /// `tests/machine/protection.rs`.
     Evictions,
     /// `tests/machine/sessions.rs`.
     Sessions,
-    /// `tests/sim/closing.rs`.
-    Closes,
     /// `tests/machine/coordinator.rs`.
     Attempts,
-    /// `tests/sim`, in the runs in which a node remembers few commits.
-    Deliveries,
     /// [`Hunt::Logs`] and [`Hunt::Nodes`].
     Both,
     /// `tests/machine/moving.rs`: slots that move from one state machine to another.

@@ -10,11 +10,11 @@ macro_rules! with_faults_of_transactions {
             /// A read does not wait for the decision of the transaction that holds its key.
             ReadsIgnoreLocks "reads-ignore-locks" "P1" Logs;
             /// A read ignores transactions that were prepared after it began, although it sees later writes.
-            ReadsPassLaterLocks "reads-pass-later-locks" "P1" Swarm;
+            ReadsPassLaterLocks "reads-pass-later-locks" "P1" Nodes;
             /// A replica answers reads while it has dropped its keys to load a snapshot.
             ReadsSeeUnloaded "reads-see-unloaded" "P1" Snapshots;
             /// Transactions keep locking the keys for which a read waits.
-            ReadsClaimNothing "reads-claim-nothing" "P7" Busy;
+            ReadsClaimNothing "reads-claim-nothing" "P7" Nodes;
             /// A write on one shard does not wait for the decision of the transaction that holds its key.
             RunsIgnoreLocks "runs-ignore-locks" "P1" Logs;
             /// A read treats a key as expired by the leader's clock, before the log has expired it.
@@ -36,7 +36,7 @@ macro_rules! with_faults_of_transactions {
             /// A gateway remembers the version that its batch has given a key, but not the value.
             StampedValueLost "stamped-value-lost" "P1" Nodes;
             /// A gateway runs its transactions again if their home doesn't tell the outcome.
-            SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Homes;
+            SilentHomeTakenForAbort "silent-home-taken-for-abort" "P4" Nodes;
             /// A strict transaction is applied although one of its commands has failed.
             StrictErrorsApplied "strict-errors-applied" "P3" Logs;
             /// The fencing tokens of a lock don't rise from log entry to log entry.
@@ -114,9 +114,9 @@ macro_rules! with_faults_of_transactions {
             /// A node that hasn't heard of the end of an upgrade records a request without its owner, although another has recorded it with.
             UpgradeNotConfirmed "upgrade-not-confirmed" "P4" Nodes;
             /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
-            FirstStepWrites "first-step-writes" "P26" Closes;
+            FirstStepWrites "first-step-writes" "P26" Nodes;
             /// A session ends although a write of its gateway has got no answer, and may still be executed.
-            UnansweredWritesIgnored "unanswered-writes-ignored" "P26" Closes;
+            UnansweredWritesIgnored "unanswered-writes-ignored" "P26" Nodes;
             /// After the numbers of attempts have wrapped around, a refusal counts for later attempts too.
             WrapIgnored "wrap-ignored" "P26" Attempts;
 
