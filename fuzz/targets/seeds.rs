@@ -5,6 +5,8 @@ use std::io;
 use std::path::Path;
 
 use bytes::Bytes;
+// It has the functions that instrumented code calls.
+use libfuzzer_sys as _;
 use quorate::base::codec;
 use quorate::machine::commands::{check_arity, find, parse};
 use quorate::machine::rdb::dump;

@@ -1,0 +1,63 @@
+name: Checks
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  checks:
+    name: ${{ matrix.script }}
+    strategy:
+      fail-fast: false
+      matrix:
+        script: ${{ fromJSON((github.event_name == 'push' || github.event_name == 'pull_request') && '[".ci/run"]' || '["tests/long"]') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      # The comparisons need Debian 12's Redis 7.0.
+      image: rust:1.95.0-bookworm
+      # Tests make network namespaces and mount small disks. `--init` reaps the processes that they kill.
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.26.8
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 20.20.2
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-version: 2.9.0-0
+          init-shell: none
+      - if: matrix.script == 'tests/long'
+        run: apt-get update && apt-get install --yes --no-install-recommends redis-server iproute2 iptables python3
+      - run: bash ${{ matrix.script }}
+
+  advisories:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-version: 2.9.0-0
+          init-shell: none
+      - run: |
+          source .ci/pins
+          install_programs "$RUNNER_TEMP/programs" cargo-deny
+          cargo-deny --locked check advisories
