@@ -13,11 +13,13 @@ use std::fs;
 use rust_tokens::{functions, paths, test_modules, test_spans, text, tokens};
 
 mod bounds;
+mod docs;
 mod error_texts;
 mod file_io;
 mod modules;
 mod planted;
 mod rust_tokens;
+mod suites;
 
 /// Layers without I/O, clocks and randomness.
 const PURE: &[&str] = &["base", "machine", "txn", "ring", "script"];
@@ -178,27 +180,40 @@ fn report(mut findings: Vec<Finding>) {
     );
 }
 
-fn sources() -> Vec<Source> {
+/// The files below a folder of the repository, relative to its root. Leaves out what builds and runs have made.
+fn files_below(folder: &str) -> Vec<String> {
+    const MADE: [&str; 5] = [".git", "target", "node_modules", "quorate-data", "corpus"];
     let root = test_support::repository();
-    let (mut found, mut folders) = (Vec::new(), vec![root.join("src")]);
+    let (mut found, mut folders) = (Vec::new(), vec![root.join(folder)]);
     while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("src/ is readable") {
-            let path = entry.expect("src/ is readable").path();
-            if path.is_dir() {
+        for entry in fs::read_dir(&folder).expect("the repository is readable") {
+            let path = entry.expect("the repository is readable").path();
+            if !path.is_dir() {
+                let name = path.strip_prefix(root).expect("found below the root");
+                found.push(name.to_string_lossy().replace('\\', "/"));
+            } else if !MADE.iter().any(|made| path.ends_with(made)) && !path.join("pyvenv.cfg").exists() {
                 folders.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let name = path
-                    .strip_prefix(root)
-                    .expect("found below the root")
-                    .to_string_lossy();
-                let text = fs::read_to_string(&path).expect("a source file is UTF-8");
-                found.push(Source {
-                    path: name.replace('\\', "/"),
-                    text,
-                });
             }
         }
     }
+    found.sort();
+    found
+}
+
+fn rust_files_below(folder: &str) -> Vec<Source> {
+    let source = |path: String| Source {
+        text: fs::read_to_string(test_support::repository().join(&path)).expect("a source file is UTF-8"),
+        path,
+    };
+    let paths = files_below(folder).into_iter();
+    paths
+        .filter(|path| path.strip_suffix(".rs").is_some())
+        .map(source)
+        .collect()
+}
+
+fn sources() -> Vec<Source> {
+    let found = rust_files_below("src");
     assert!(
         found.iter().any(|source| source.path == "src/lib.rs"),
         "the scan must find src/lib.rs"
