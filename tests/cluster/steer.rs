@@ -384,8 +384,8 @@ fn an_unused_id_is_not_called_aborted_while_a_group_is_down() {
 /// Here the participants would wait 20 s before they ask what became of the first attempt; RESOLVE finishes it at once.
 #[test]
 fn txn_resolve_finishes_a_prepared_transaction_at_once() {
-    allow_elections();
     const TIMEOUT: Duration = Duration::from_secs(20);
+    allow_elections();
     let mut nodes = Nodes::prepare(|text| {
         let text = one_coordinator(text).replace("# request_ms = 10000", "request_ms = 20000");
         let text = text.replace("# txn_ms = 5000", "txn_ms = 20000");

@@ -221,9 +221,9 @@ fn info_and_role_show_how_far_a_replica_is() {
 
 #[test]
 fn a_node_that_stops_does_not_wait_for_its_replicas() {
-    allow_elections();
     /// How long a node waits for connections that don't end.
     const PATIENCE: Duration = Duration::from_secs(8);
+    allow_elections();
     if !Redis::is_installed() {
         return;
     }
