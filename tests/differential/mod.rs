@@ -27,6 +27,8 @@ use generate::{Command, Generator, Order};
 use machine::Machine;
 use pair::{Pair, Pairs};
 use test_support::redis::{Connection, Server};
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply};
 use times::Times;
 
 use crate::in_process;
@@ -39,6 +41,9 @@ const CLUSTER_ROUND: usize = 100;
 /// The clock's time in the round with seed 0: in 2027, three milliseconds past a second (see `times.rs`). Each seed adds [`ROUND_MS`].
 const FIRST_ROUND_MS: u64 = 1_800_000_000_003;
 const ROUND_MS: u64 = 10_000_000;
+
+/// How long the nodes may take to follow a jump of their clocks.
+const AGREED: Duration = Duration::from_secs(20);
 
 /// The test stops after so many differences.
 const DIFFERENCES_MAX: usize = 10;
@@ -103,6 +108,17 @@ impl Clocks<'_> {
         self.cluster
             .skew_clocks(i64::try_from(self.ahead).expect("not that far"));
         self.server.be_ahead(self.ahead);
+        // On a busy machine, the nodes may need longer to agree on the time than `skew_clocks` waits.
+        let wanted = self.now() / 1000;
+        for node in self.cluster.addrs() {
+            let mut client = Client::open(node).expect("the node listens");
+            eventually("the node shows the new time", AGREED, || {
+                let Reply::Array(time) = client.call(&["TIME"]).ok()? else {
+                    return None;
+                };
+                (time[0].text()?.parse::<u64>().ok()? + 1 >= wanted).then_some(())
+            });
+        }
     }
 }
 
