@@ -41,6 +41,7 @@ class Setup:
         stack.callback(nodes.stop)
         stack.callback(nodes.terminate)
         self.address, self.client = f"127.0.0.1:{nodes.ports[0]}", redis.Redis("127.0.0.1", nodes.ports[0])
+        self.client.flushall()  # the keys by which the nodes were seen to be ready
         for key, value in DATA.items():
             self.client.set(key, value)
 
