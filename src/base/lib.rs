@@ -9,6 +9,8 @@
 #[cfg(feature = "server")]
 pub mod ascending;
 #[cfg(feature = "server")]
+mod assertion;
+#[cfg(feature = "server")]
 pub mod backoff;
 pub mod bounds;
 #[cfg(feature = "server")]

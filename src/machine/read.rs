@@ -191,7 +191,7 @@ impl Shard {
         now: Millis,
         asked: u64,
     ) -> Result<Option<Scope>, Box<ReadOutcome>> {
-        debug_assert!(
+        quorate_base::test_assert!(
             commands.iter().all(|command| !command.is_write()),
             "a read contains a write command"
         );

@@ -51,7 +51,7 @@ impl GroupNeeds {
         {
             let (last, segment) = *piece;
             *piece = (index - 1, segment);
-            debug_assert!(first < index);
+            quorate_base::test_assert!(first < index);
             self.pieces.insert(index, (last, segment));
         }
     }

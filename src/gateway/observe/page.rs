@@ -83,7 +83,7 @@ impl Page {
         help: &str,
         samples: impl IntoIterator<Item = (Labels, V)>,
     ) {
-        debug_assert!(name.ends_with("_total"), "{name}");
+        quorate_base::test_assert!(name.ends_with("_total"), "{name}");
         self.family(name, help, "counter", samples);
     }
 

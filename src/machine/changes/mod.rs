@@ -58,7 +58,7 @@ pub fn between(
         return strings::set(text, expiry, out);
     }
     let created = edit(None, new, out);
-    debug_assert!(created.is_ok(), "every collection can be created");
+    quorate_base::test_assert!(created.is_ok(), "every collection can be created");
     out.expiry(None, expiry);
 }
 

@@ -164,7 +164,7 @@ impl<'a> Element<'a> {
             Body::Flat(_) => search.through(self.piece(start + 1), start + 1),
             Body::Rope(rope) => rope.search(0, start + 1, &mut search),
         };
-        debug_assert!(found.is_some(), "all brackets are closed");
+        quorate_base::test_assert!(found.is_some(), "all brackets are closed");
         (found.unwrap_or(self.inside().end), search.commas)
     }
 

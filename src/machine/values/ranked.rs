@@ -163,7 +163,7 @@ impl Ranked {
         let Some(found) = self.runs.get_mut(run) else {
             return;
         };
-        debug_assert_eq!(&found.entries[at], entry, "it is there");
+        quorate_base::test_assert!(found.entries[at] == *entry, "it is there");
         Arc::make_mut(&mut found.entries).remove(at);
         found.len -= 1;
         self.len -= 1;

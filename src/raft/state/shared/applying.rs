@@ -164,7 +164,7 @@ impl Shared {
             .then(|| self.state.lock().proposed.remove(&origin.nonce))
             .flatten();
         let kept = proposed.as_mut().and_then(|proposed| proposed.batch.take());
-        debug_assert!(kept.is_none() || kept == codec::decode_shared(payload).ok());
+        quorate_base::test_assert!(kept.is_none() || kept == codec::decode_shared(payload).ok());
         let batch = kept.map_or_else(|| codec::decode_shared(payload), Ok)?;
         Ok((batch, proposed))
     }
