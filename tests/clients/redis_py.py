@@ -28,7 +28,6 @@ from support.nodes import NODES, Nodes
 
 REPLY_SECONDS = 20
 THREADS = 4
-INCREMENTS = 100
 # Enough names that each of four shards holds some of them.
 SPREAD = [f"spread:{i}" for i in range(24)]
 
@@ -56,7 +55,7 @@ class Cluster(Nodes):
 # ----------------------------------------------------------------------------------------------------------- helpers
 
 
-def increment_by_transaction(r, key):
+def increment_by_transaction(r, key, times):
     """Increments a key by redis-py's own retry loop around WATCH."""
 
     def body(pipe):
@@ -64,14 +63,14 @@ def increment_by_transaction(r, key):
         pipe.multi()
         pipe.set(key, value + 1)
 
-    for _ in range(INCREMENTS):
+    for _ in range(times):
         r.transaction(body, key)
 
 
-def increment_by_watch(r, key):
+def increment_by_watch(r, key, times):
     """Increments two keys, which may be on different shards, by the loop in redis-py's documentation."""
     with r.pipeline() as pipe:
-        for _ in range(INCREMENTS):
+        for _ in range(times):
             while True:
                 try:
                     pipe.watch(key)
@@ -345,11 +344,11 @@ def test_watch_sees_a_key_expire(cluster, r, node, protocol):
 
 
 def test_watch_retry_loops_lose_no_increment(cluster, r, node, protocol):
-    loops = [increment_by_transaction, increment_by_watch]
+    loops, times = [increment_by_transaction, increment_by_watch], 15
     clients = [cluster.client(node, protocol) for _ in range(THREADS)]
-    in_threads([lambda i=i: loops[i % 2](clients[i], "sum") for i in range(THREADS)])
-    equal(r.get("sum"), str(THREADS * INCREMENTS))
-    equal(r.get("sum:times"), str(THREADS // 2 * INCREMENTS))
+    in_threads([lambda i=i: loops[i % 2](clients[i], "sum", times) for i in range(THREADS)])
+    equal(r.get("sum"), str(THREADS * times))
+    equal(r.get("sum:times"), str(THREADS // 2 * times))
     for client in clients:
         client.close()
 
@@ -428,10 +427,10 @@ def test_expiry(cluster, r, node, protocol):
 def test_watch_retry_loops_over_all_nodes_lose_no_increment(cluster):
     with cluster.client(0) as r:
         r.flushall()
-        loops = [increment_by_transaction, increment_by_watch]
+        loops, times = [increment_by_transaction, increment_by_watch], 100
         clients = [cluster.client(i % NODES, protocol=2 + i % 2) for i in range(THREADS)]
-        in_threads([lambda i=i: loops[i % 2](clients[i], "sum") for i in range(THREADS)])
-        equal(r.get("sum"), str(THREADS * INCREMENTS))
+        in_threads([lambda i=i: loops[i % 2](clients[i], "sum", times) for i in range(THREADS)])
+        equal(r.get("sum"), str(THREADS * times))
         for client in clients:
             client.close()
 

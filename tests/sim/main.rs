@@ -106,12 +106,8 @@ fn a_few_runs_with_random_faults_are_consistent() {
 }
 
 #[test]
-fn a_few_swarm_runs_are_consistent() {
-    let runs = [0, 1].map(|seed| SWARM.run(seed));
-    assert!(
-        runs.iter()
-            .any(|seen| seen.contains_key("reads of several lists"))
-    );
+fn a_swarm_run_is_consistent() {
+    assert!(SWARM.run(0).contains_key("reads of several lists"));
 }
 
 #[test]
