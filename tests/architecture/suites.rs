@@ -120,7 +120,8 @@ fn the_scripts_run_every_executable_and_crate() {
     for (script, command) in [
         (".ci/run", "step tests cargo test\n"),
         (".ci/run", "step extended bash tests/extended\n"),
-        ("tests/extended", "--test pure --test sim -- --ignored\n"),
+        ("tests/extended", "aside --test pure -- --ignored ||"),
+        ("tests/extended", "aside --test sim -- --ignored ||"),
         ("tests/extended", "--test server -- --ignored "),
         ("tests/extended", "cargo_test --test system ||"),
         ("tests/long", "tests/extended system --ignored\n"),
