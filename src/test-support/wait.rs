@@ -11,7 +11,7 @@ pub fn now() -> Instant {
     Instant::now()
 }
 
-/// Calls `look` every 10 ms until it finds something, or until `limit` has passed.
+/// Calls `look` until it finds something, or until `limit` has passed. The pauses grow from 10 to 200 ms, since a look may start a process.
 pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = now();
     loop {
@@ -19,7 +19,7 @@ pub fn within<T>(limit: Duration, mut look: impl FnMut() -> Option<T>) -> Option
         if found.is_some() || start.elapsed() >= limit {
             return found;
         }
-        thread::sleep(Duration::from_millis(10));
+        thread::sleep((start.elapsed() / 10).clamp(Duration::from_millis(10), Duration::from_millis(200)));
     }
 }
 
