@@ -65,7 +65,7 @@ hunts! {
     }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";
-        term_without_entry: 4, REPLACED | "a lost write";
+        term_without_entry: 10, REPLACED | "a lost write";
         new_replica_takes_any_term: 11, STALE;
     }
     OF_EXPIRING {
