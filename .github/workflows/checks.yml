@@ -42,7 +42,7 @@ jobs:
           micromamba-version: 2.9.0-0
           init-shell: none
       - if: matrix.script == 'tests/long'
-        run: apt-get update && apt-get install --yes --no-install-recommends redis-server iproute2 iptables python3
+        run: apt-get update && apt-get install --yes --no-install-recommends redis-server iproute2 iptables postgresql python3-venv valgrind
       - run: bash ${{ matrix.script }}
 
   advisories:

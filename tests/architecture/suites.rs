@@ -120,7 +120,19 @@ fn the_scripts_run_every_executable_and_crate() {
     for (script, command) in [
         (".ci/run", "step tests cargo test\n"),
         (".ci/run", "step extended bash tests/extended\n"),
-        ("tests/extended", "aside --test pure -- --ignored ||"),
+        (
+            "tests/extended",
+            "aside --test pure -- --ignored --skip examples::growth:: --skip checker::big:: ||",
+        ),
+        (
+            "tests/long",
+            "tests/extended pure examples::growth:: checker::big::\n",
+        ),
+        (
+            "tests/extended",
+            "grep -L 'tests/long. runs it' tests/clients/*.py",
+        ),
+        ("tests/long", "grep -l 'tests/long. runs it' tests/clients/*.py"),
         ("tests/extended", "aside --test sim -- --ignored ||"),
         ("tests/extended", "--test server -- --ignored "),
         ("tests/extended", "cargo_test --test system ||"),

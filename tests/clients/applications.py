@@ -8,6 +8,8 @@ The uses are sessions, leaderboards, a rate limiter in Lua, a job queue, a strea
 threads (support/workers.py), then by ioredis (support/applications.mjs). A client uses the next node when its connection breaks. At the
 end, acknowledged writes must be there, refused ones must not, and those with an unknown outcome may be (support/ledger.py). Needs the
 package `redis`, and node with npm as job_libraries.py does. The last line is "N passed, M failed".
+
+It takes long: `bash tests/long` runs it.
 """
 
 import json

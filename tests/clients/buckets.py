@@ -4,6 +4,8 @@
     QUORATE_BIN=target/debug/quorate python tests/clients/buckets.py
 
 Needs rclone and the package `redis`.
+
+It takes long: `bash tests/long` runs it.
 """
 
 import contextlib

@@ -5,6 +5,8 @@
 
 Between steps it waits only for the probes, and for a removal as deploy/README.md says. All shards must take writes while a node is down, and
 no acknowledged write may be lost. Needs helm, and the packages `redis` and `pyyaml`.
+
+It takes long: `bash tests/long` runs it.
 """
 
 import argparse

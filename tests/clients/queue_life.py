@@ -12,6 +12,8 @@ Workers write each step of a job into files. These are compared with the plan (s
 must be completed, and must have run once, except for attempts that failed and those that BullMQ repeated because a job had stalled. With
 --redis, all this happens to a `redis-server` instead, which shows what BullMQ itself allows. Needs the same packages as job_libraries.py.
 The last line is "N passed, M failed".
+
+It takes long: `bash tests/long` runs it.
 """
 
 import argparse

@@ -5,6 +5,8 @@
 
 With the relay, the queue must equal the table in commit order, and no cached value may be stale. With plain writes after each commit, the
 same check must find lost jobs and stale values. Needs the packages `redis` and `psycopg`, and PostgreSQL.
+
+It takes long: `bash tests/long` runs it.
 """
 
 import multiprocessing

@@ -524,6 +524,7 @@ fn writes_over_shards_are_not_starved_by_scripts_on_all_keys() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn retries_of_other_clients_abort_no_numbered_script() {
     let nodes = Nodes::start(|text| text);
     let retried = |session| ["QUORATE", "CALL", session, "#", "#", "EVAL", COUNT, "1", "n"];

@@ -119,6 +119,7 @@ fn the_least_recently_used_go_wherever_they_were_read() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn small_keys_by_the_thousand_are_bounded_too() {
     let nodes = start("allkeys-random");
     let mut clients = NODES.map(|node| nodes.client(node));
@@ -251,6 +252,7 @@ fn only_keys_that_expire_go_and_when_there_are_none_it_is_refused() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn operators_are_told_of_refused_writes_when_no_key_expires_and_the_policy_evicts_only_such() {
     let nodes = start("volatile-lru");
     let mut client = nodes.client(1);
@@ -304,6 +306,7 @@ fn wait_until_idle(client: &mut Client, key: &str, seconds: i64) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_busy_key_grows_at_the_expense_of_unused_keys_on_all_shards() {
     for policy in ["allkeys-lru", "volatile-lru", "allkeys-s3fifo"] {
         let nodes = start(policy);
@@ -363,6 +366,7 @@ fn writes_go_on_while_a_lowered_limit_is_reached_and_a_value_above_the_limit_is_
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn keys_that_were_read_at_a_node_that_is_gone_stay_after_a_restart_of_the_others() {
     allow_elections();
     let mut nodes = start("allkeys-lru");

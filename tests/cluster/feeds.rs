@@ -226,6 +226,7 @@ fn load_export(nodes: &Nodes, copy: &mut BTreeMap<String, i64>) -> String {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn an_export_and_the_feed_give_the_state_through_kills_and_resharding() {
     allow_elections();
     let mut nodes = Nodes::start(with_short_timeouts);

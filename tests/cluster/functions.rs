@@ -99,6 +99,7 @@ fn work(client: &mut Client, worker: usize, turn: &mut u64, counts: &Counts) -> 
 
 /// The library is loaded once, at one node. Transfers can only go on if every node finds it after each kill.
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn function_calls_over_shards_are_atomic_while_nodes_are_killed() {
     allow_elections();
     let mut nodes = Nodes::start(|text| text);

@@ -214,6 +214,7 @@ fn grow_and_shrink(nodes: &mut Nodes, load: &Load) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn nodes_come_and_go_while_clients_see_no_error() {
     allow_elections();
     let mut nodes = Nodes::start(|text| {

@@ -337,6 +337,7 @@ fn a_transaction_on_a_contended_key_may_use_a_large_key_of_another_node() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn scripts_use_a_large_key_that_transactions_keep_locking() {
     let nodes = Nodes::start(|text| text);
     let (keys, stop) = (nodes.key_per_shard("k"), AtomicBool::new(false));

@@ -180,6 +180,7 @@ fn a_result_has_to_fit_into_the_smallest_machine_also_below_maxmemory() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn what_was_deleted_may_be_written_again_although_no_more_memory_is_left_than_before() {
     // As much as is to stay free, and a little more.
     for free in [CONTAINER / 4 + 4096, CONTAINER / 5] {
@@ -272,6 +273,7 @@ fn a_limit_that_is_raised_holds_no_longer_when_that_is_answered() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_that_holds_more_than_the_limit_starts_and_lets_keys_be_read_and_deleted() {
     allow_elections();
     let mut nodes = Nodes::start(|config| config);

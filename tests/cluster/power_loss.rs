@@ -132,6 +132,7 @@ fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
 
 /// The negative control: without syncs, the same check must miss acknowledged writes.
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn acknowledged_writes_are_missing_if_disks_ignore_syncs() {
     allow_elections();
     let Some(mut machines) = Machines::new() else {

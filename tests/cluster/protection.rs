@@ -20,6 +20,7 @@ fn protect(client: &mut Client, setting: &str) -> Reply {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit() {
     const ROUNDS: usize = 40;
     allow_elections();
@@ -76,6 +77,7 @@ fn queues_and_locks_lose_nothing_beside_a_cache_that_writes_ten_times_the_limit(
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_node_that_hung_while_keys_became_protected_evicts_none_of_them() {
     allow_elections();
     let mut nodes = start("allkeys-lru");
@@ -122,6 +124,7 @@ fn a_node_that_hung_while_keys_became_protected_evicts_none_of_them() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn protected_writes_are_refused_only_when_the_cache_is_empty() {
     let nodes = start("allkeys-s3fifo");
     let [mut cache, mut queue] = [1, 2].map(|node| nodes.client(node));

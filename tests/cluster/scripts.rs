@@ -253,6 +253,7 @@ fn scripts_have_limits_and_can_be_killed_without_a_trace() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn scripts_use_any_number_of_elements_and_of_keys_that_they_find() {
     const MANY: u16 = 20_000;
     let nodes = Nodes::start(|text| text);

@@ -68,6 +68,7 @@ fn shards_are_added_while_a_node_is_away_and_all_nodes_get_their_replicas() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_shard_with_far_more_data_than_the_others_hands_over_slots_by_itself() {
     let nodes = Nodes::start(|text| text.replace("# relieve_after_ms = 900000", "relieve_after_ms = 1500"));
     let ring = nodes.config.ring();

@@ -162,6 +162,7 @@ fn tells_of_stall(nodes: &Nodes, asked: u64) -> bool {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_stalled_disk_is_reported_and_its_node_gets_no_leader() {
     allow_elections();
     let mut nodes = Nodes::prepare(|text| text.replace("leaders = \"spread\"", "leaders = \"near\""));

@@ -92,6 +92,7 @@ fn export(from: SocketAddr, file: &Path) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_redis_loads_an_export_and_replicates_a_node() {
     let Some(replica) = Server::start() else {
         return;

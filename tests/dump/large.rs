@@ -38,6 +38,7 @@ fn of(kind: Kind, count: u32) -> Value {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn collections_with_a_million_elements_are_dumped_and_restored() {
     for kind in [Kind::List, Kind::Set, Kind::Hash, Kind::Zset] {
         let value = of(kind, 1_000_000);
@@ -57,6 +58,7 @@ fn collections_with_a_million_elements_are_dumped_and_restored() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn dump_of_a_value_that_is_too_large_fails_and_names_the_limit() {
     let mut machine = Machine::default();
     let mut noise = vec![0; 1 << 20];

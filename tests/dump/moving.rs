@@ -27,6 +27,7 @@ fn restore(key: &str, payload: Vec<u8>) -> Vec<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn random_values_move_from_redis_to_quorate_and_back() {
     let Some(server) = Server::start() else { return };
     let mut redis = Connection::open(server.addr, Protocol::Resp3);

@@ -68,6 +68,7 @@ fn fields_of_a_hash_keep_their_expiry() {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_list_above_the_limit_of_restore_is_imported_backed_up_and_restored() {
     const EXPIRES: u64 = 1 << 42;
     let (mut value, mut noise) = (Value::empty(Kind::List), vec![0; 64 << 10]);

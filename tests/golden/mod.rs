@@ -276,6 +276,7 @@ fn resp2_replies_of_a_single_node_are_those_of_redis() {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn resp3_replies_of_a_single_node_are_those_of_redis() {
     replay_all(1, Protocol::Resp3, "0");
 }

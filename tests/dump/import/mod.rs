@@ -87,6 +87,7 @@ fn assert_equal(redis: &mut Connection, quorate: &mut Connection) {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_redis_that_is_written_to_moves_without_a_lost_or_doubled_change() {
     const ALL: [&str; 2] = ["--compare", "all"];
     if !Redis::is_installed() {

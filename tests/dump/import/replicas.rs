@@ -60,6 +60,7 @@ fn catch_up(quorate: &mut Connection, redis: &mut Redis) -> i64 {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_redis_follows_a_cluster_through_failovers() {
     allow_elections();
     if !Redis::is_installed() {

@@ -26,6 +26,7 @@ fn url(cluster: &Cluster, node: usize) -> String {
 }
 
 #[test]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn a_standby_follows_through_broken_connections_and_the_death_of_its_node() {
     allow_elections();
     let (mut cluster, mut source, mut standby) = start(3, 4);
