@@ -18,7 +18,8 @@ use test_support::nodes::NODES;
 use meter::Meter;
 use servers::{Cluster, Redis};
 
-const USAGE: &str = "usage: cargo bench --profile extended --bench commands -- QUORATE [--redis PROGRAM] [--n N] [--filter TEXT]… [--no-cgroup]";
+const USAGE: &str =
+    "usage: cargo bench --bench commands -- QUORATE [--redis PROGRAM] [--n N] [--filter TEXT]… [--no-cgroup]";
 const PROBE_EVERY: Duration = Duration::from_millis(250);
 const RATIO_AIM: f64 = 3.0;
 /// An example with a higher ratio is measured five more times, since a snapshot or a probe may have fallen into its interval.

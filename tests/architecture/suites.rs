@@ -137,7 +137,7 @@ fn the_scripts_run_every_executable_and_crate() {
         ("tests/extended", "--test server -- --ignored "),
         ("tests/extended", "cargo_test --test system ||"),
         ("tests/long", "tests/extended system --ignored\n"),
-        ("tests/long", "--test nemesis "),
+        ("tests/long", "tests/extended nemesis "),
         ("tests/long", "bash fuzz/run "),
     ] {
         assert!(read(script).contains(command), "{script} lacks `{command}`");
