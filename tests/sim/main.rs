@@ -98,6 +98,16 @@ fn the_simulation_is_built_with_the_flag_that_it_needs() {
     }
 }
 
+/// The hunts are compiled only then, so a change of the profile could otherwise remove them unnoticed.
+#[test]
+fn the_simulation_is_built_with_its_mutants() {
+    if !cfg!(any(feature = "mutants", debug_assertions)) {
+        test_support::skip::skip(
+            "this build has no mutants: it needs debug assertions or the feature `mutants`",
+        );
+    }
+}
+
 /// For `cargo test`, whose build is not optimised. The extended suite runs all kinds of runs, with more seeds.
 #[test]
 fn a_few_runs_with_random_faults_are_consistent() {
