@@ -281,6 +281,10 @@ impl Generator {
                 _ => args.swap(1, at),
             }
         }
+        // Only later versions of Redis take a start without an end. `tests/machine/options.rs` covers that.
+        if args[0] == b"BITCOUNT" && args.len() == 3 {
+            args.pop();
+        }
         Command {
             args,
             order,
