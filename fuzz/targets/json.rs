@@ -5,6 +5,7 @@
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use quorate::base::Reply;
+use quorate::machine::Rules;
 use quorate::machine::changes::between;
 use quorate::machine::commands::{find, parse};
 use quorate::machine::keyspace::{Keyspace, Value};
@@ -48,6 +49,7 @@ fn check(before: &Value, name: &str, rest: Vec<Bytes>) {
     between(
         Some((before.view(), None)),
         Some((after.view(), None)),
+        Rules::NEWEST,
         &mut |name, rest| drop(run(&mut copy, name, rest)),
     );
     assert!(copy == Some(after), "a feed doesn't repeat {name}");

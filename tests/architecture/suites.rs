@@ -139,6 +139,7 @@ fn the_scripts_run_every_executable_and_crate() {
         ("tests/long", "tests/extended system --ignored\n"),
         ("tests/long", "tests/extended nemesis "),
         ("tests/long", "bash fuzz/run "),
+        (".ci/run", " --test fuzz_targets "),
     ] {
         assert!(read(script).contains(command), "{script} lacks `{command}`");
     }
@@ -147,7 +148,7 @@ fn the_scripts_run_every_executable_and_crate() {
         .split("[[test]]\nname = \"")
         .skip(1)
         .filter_map(|rest| rest.split('"').next());
-    let expected = ["server", "sim", "system", "nemesis", "pure"];
+    let expected = ["server", "sim", "system", "nemesis", "fuzz_targets", "pure"];
     assert_eq!(
         declared.collect::<Vec<_>>(),
         expected,
