@@ -5,6 +5,7 @@
     unused,
     clippy::all,
     clippy::pedantic,
+    clippy::panic,
     reason = "only their types are checked"
 )]
 
