@@ -26,34 +26,41 @@ jobs:
       # Tests make network namespaces and mount small disks. `--init` reaps the processes that they kill.
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
-      - uses: actions/setup-go@v5
+      - uses: actions/setup-go@v6
         with:
           go-version: 1.26.8
           cache: false
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v6
         with:
           node-version: 20.20.2
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
       - if: matrix.script == 'tests/long'
         run: apt-get update && apt-get install --yes --no-install-recommends redis-server iproute2 iptables postgresql python3-venv valgrind
       - run: bash ${{ matrix.script }}
+      - if: failure() && matrix.script == 'tests/long'
+        uses: actions/upload-artifact@v6
+        with:
+          name: fuzz-inputs
+          path: fuzz/.workspace/artifacts
+          include-hidden-files: true
+          if-no-files-found: ignore
 
   advisories:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-version: 2.9.0-0
           init-shell: none
