@@ -6,7 +6,8 @@
 For each tests/released/data-*.tar.xz, it starts three processes on the unpacked directories and compares all answers with expected.txt. It
 does that again after the nodes were killed and have read data that they wrote themselves. Needs the package `redis`.
 
-Release aaff6da wrote its archive by `data.py write`. Release d4924c4 opened that data and wrote new snapshots of it.
+Release aaff6da wrote its archive by `data.py write`. Releases d4924c4 and cbcbbb2 opened that data and wrote new snapshots of it, as
+CONTRIBUTING.md describes.
 """
 
 import pathlib
@@ -21,8 +22,8 @@ import redis
 from support.nodes import ROOT, Nodes
 
 RELEASED = ROOT / "tests/released"
-# Its data has no cluster map, so the cluster begins with the newest rules, and no upgrade is left to finalize.
-WITHOUT_MAP = "data-aaff6da.tar.xz"
+# Only its cluster follows rules without XDELAY and the newer policies. The oldest data has no cluster map, and so gets the newest rules.
+WITH_OLD_RULES = "data-d4924c4.tar.xz"
 
 
 def check(nodes):
@@ -59,7 +60,7 @@ def refuses_new_commands_alone(nodes):
 
 def opens(archive, folder):
     with tarfile.open(archive) as data:
-        data.extractall(folder, filter="data")
+        data.extractall(folder)
     for node in (1, 2, 3):
         (folder / f"quorate-data/node-{node}").rename(folder / f"data{node}")
     nodes = Nodes(folder, lambda text: text.replace('# memcached = ', 'memcached = '), kills=True)
@@ -71,7 +72,7 @@ def opens(archive, folder):
             nodes.start(node)
         nodes.wait_ready()
         second = check(nodes)
-        if archive.name != WITHOUT_MAP:
+        if archive.name == WITH_OLD_RULES:
             refuses_new_commands_alone(nodes)
             has_new_policies_after_the_upgrade(nodes)
         return first and second
