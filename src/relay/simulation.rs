@@ -322,7 +322,9 @@ impl World {
 
 #[test]
 fn commits_take_effect_once_atomically_and_in_order() {
-    for seed in 0..SEEDS {
+    // `tests/long` names a fresh one.
+    let first = std::env::var("QUORATE_SIM_FIRST").map_or(0, |text| text.parse().expect("a number"));
+    for seed in first..first + SEEDS {
         assert_eq!(World::new(seed).run(), Ok(()), "seed {seed}");
     }
 }

@@ -13,6 +13,7 @@ pub mod bounds;
 pub mod examples;
 pub mod mutants;
 pub mod rng;
+pub mod seeds;
 pub mod talk;
 
 // For comparisons with Redis, and with its recorded replies.

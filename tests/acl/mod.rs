@@ -21,23 +21,19 @@ mod examples;
 mod meaning;
 mod trial;
 
-use std::env;
 use std::time::{Duration, Instant};
 
 use drawn::Draw;
 use examples::EXAMPLES;
 use meaning::Meaning;
 use test_support::redis::Server;
+use test_support::seeds::number_from;
 use trial::{Trial, words};
 
 use crate::in_process;
 
 /// The test stops after so many differences.
 const DIFFERENCES_MAX: usize = 10;
-
-fn from_env(name: &str, default: u64) -> u64 {
-    env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
 
 #[test]
 fn users_may_do_the_same_as_in_redis() {
@@ -53,8 +49,8 @@ fn users_may_do_the_same_as_in_redis() {
         let tried = trial.run(&words(rules), &requests, &requests);
         differences.extend(tried.err());
     }
-    let limit = Duration::from_secs(from_env("QUORATE_ACL_SECONDS", 5));
-    let first = from_env("QUORATE_ACL_SEED", 1);
+    let limit = Duration::from_secs(number_from("QUORATE_ACL_SECONDS").unwrap_or(5));
+    let first = number_from("QUORATE_ACL_SEED").unwrap_or(1);
     let (begin, mut seed) = (Instant::now(), first);
     while begin.elapsed() < limit && differences.len() < DIFFERENCES_MAX {
         let mut draw = Draw::new(seed, &meaning);

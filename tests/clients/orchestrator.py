@@ -12,6 +12,7 @@ It takes long: `bash tests/long` runs it.
 import argparse
 import itertools
 import json
+import os
 import pathlib
 import random
 import signal
@@ -217,8 +218,8 @@ class Orchestrator:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    # With the default, no pod restarts so often that it has to sit out the probation of a crash loop.
-    parser.add_argument("--seed", type=int, default=154, help="chooses the steps and their pods")
+    # With 154, no pod restarts so often that it has to sit out the probation of a crash loop.
+    parser.add_argument("--seed", type=int, default=os.environ.get("QUORATE_TEST_SEED", "154"), help="chooses the steps and their pods")
     parser.add_argument("--rounds", type=int, default=1, help="a round has each kind of step once, in random order")
     parser.add_argument("--bootstrap-nodes", type=int, choices=(1, 2, 3), default=3)
     parser.add_argument("--keep-volumes", action="store_true", help="restart pods instead of emptying them")

@@ -15,7 +15,6 @@ mod templates;
 mod times;
 mod watching;
 
-use std::env;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use quorate::resp::Protocol;
@@ -27,6 +26,7 @@ use generate::{Command, Generator, Order};
 use machine::Machine;
 use pair::{Pair, Pairs};
 use test_support::redis::{Connection, Server};
+use test_support::seeds::number_from;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
 use times::Times;
@@ -275,14 +275,10 @@ fn either_protocol(rng: &mut StdRng) -> Protocol {
     }
 }
 
-fn from_env(name: &str, default: u64) -> u64 {
-    env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
-
 /// Runs rounds with consecutive seeds until the time is over.
 fn rounds(mut round: impl FnMut(u64) -> Result<usize, String>) {
-    let limit = Duration::from_secs(from_env("QUORATE_DIFF_SECONDS", 8));
-    let first = from_env("QUORATE_DIFF_SEED", 1);
+    let limit = Duration::from_secs(number_from("QUORATE_DIFF_SECONDS").unwrap_or(8));
+    let first = number_from("QUORATE_DIFF_SEED").unwrap_or(1);
     let (begin, mut seed, mut commands) = (Instant::now(), first, 0);
     let mut differences = Vec::new();
     while begin.elapsed() < limit && differences.len() < DIFFERENCES_MAX {

@@ -67,23 +67,18 @@ fn each_mutant_of_feeds_is_found() {
 #[ignore = "extended suite"]
 fn a_consumer_rebuilds_the_cluster_from_a_backup_and_the_feed() {
     mutate();
-    let number = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|it| it.parse::<u64>().expect("a number"))
-    };
-    let first = number("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = number("QUORATE_SIM_SEEDS").unwrap_or(SEEDS);
+    let seeds = test_support::seeds::seeds(SEEDS);
     let mut counts = random::Counts::new();
-    for seed in first..first + seeds {
+    for seed in seeds.clone() {
         let run = std::panic::catch_unwind(|| random::run_seed(seed));
         for (what, count) in run.unwrap_or_else(|_| panic!("seed {seed} fails")) {
             *counts.entry(what).or_default() += count;
         }
     }
-    println!("{seeds} runs: {counts:?}");
+    let runs = seeds.end - seeds.start;
+    println!("{runs} runs: {counts:?}");
     for what in EVENTS {
         let count = counts.get(what).copied().unwrap_or(0);
-        assert!(count >= seeds / 10, "{seeds} runs contain only {count} {what}");
+        assert!(count >= runs / 10, "{runs} runs contain only {count} {what}");
     }
 }

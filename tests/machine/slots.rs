@@ -19,7 +19,10 @@ pub const SEEDS: u64 = 300;
 #[ignore = "extended suite"]
 fn clients_notice_no_move_of_slots() {
     test_support::mutants::mutate();
-    (0..SEEDS).for_each(run_seed);
+    for seed in test_support::seeds::seeds(SEEDS) {
+        let run = std::panic::catch_unwind(|| run_seed(seed));
+        assert!(run.is_ok(), "seed {seed} fails");
+    }
 }
 
 pub fn step(step: SlotStep) -> Request {

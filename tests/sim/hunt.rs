@@ -7,11 +7,12 @@ use std::collections::BTreeSet;
 use quorate::base::mutant::{Hunt, Mutant};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+use test_support::seeds::number_from;
 
 use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::profile::Scenario;
-use crate::runs::{PANICS, Series, number_from};
+use crate::runs::{PANICS, Series};
 use crate::series;
 use crate::unpublished::Publisher;
 

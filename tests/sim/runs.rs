@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use test_support::bounds;
+use test_support::seeds::number_from;
 
 use crate::profile::Profile;
 use crate::world::World;
@@ -97,11 +98,6 @@ impl Series {
         command.env("QUORATE_SIM_SEED", seed.to_string());
         command
     }
-}
-
-pub fn number_from(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().expect("a number"))
 }
 
 /// Runs one seed in this process.

@@ -43,6 +43,7 @@ mod world;
 use checks::judge_alone;
 use log::digest;
 use sim::{Failure, Simulation, run, run_all};
+use test_support::seeds::number_from;
 use world::World;
 
 /// For `cargo test`. The extended suite runs the others.
@@ -53,11 +54,6 @@ pub const SEEDS_OF_BATCHES: u64 = 2600;
 const SEEDS_FOR_BOUNDS: u64 = 1000;
 /// How many of its last events a failing run prints.
 const STORY_LINES: usize = 400;
-
-fn number_from(name: &str) -> Option<u64> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().expect("a number"))
-}
 
 #[test]
 fn a_few_runs_of_transactions_are_consistent() {
