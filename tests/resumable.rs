@@ -161,6 +161,7 @@ fn check(replies: &str, pattern: &str) {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_step_that_is_repeated_at_another_node_runs_once() {
     allow_elections();
     let nodes = Nodes::start(|text| text);

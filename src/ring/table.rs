@@ -205,9 +205,9 @@ mod tests {
 
     #[test]
     fn adding_or_removing_a_shard_moves_at_most_its_fair_share_plus_a_tenth() {
+        let mut large = Ring::new(1, 3, VIRTUAL_NODES_DEFAULT);
         for shards in 3..64u16 {
-            let small = Ring::new(1, shards, VIRTUAL_NODES_DEFAULT);
-            let large = Ring::new(2, shards + 1, VIRTUAL_NODES_DEFAULT);
+            let small = std::mem::replace(&mut large, Ring::new(2, shards + 1, VIRTUAL_NODES_DEFAULT));
             let fair = f64::from(SLOTS) / f64::from(shards + 1);
             let moved = moved(&small, &large) as f64;
             // Read in the other direction, this is the removal of the last shard.

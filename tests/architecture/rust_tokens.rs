@@ -15,8 +15,9 @@ pub(crate) fn tokens(source: &str) -> Vec<Token<'_>> {
         let text = &source[at..at + length];
         if keep {
             found.push(Token { text, line });
+        } else if text != " " {
+            line += text.matches('\n').count();
         }
-        line += text.matches('\n').count();
         at += length;
     }
     found
@@ -25,7 +26,12 @@ pub(crate) fn tokens(source: &str) -> Vec<Token<'_>> {
 /// The length of the first element of `rest`, and whether it is a token.
 fn next_token(rest: &str) -> (usize, bool) {
     let word = word_length(rest);
-    if rest.starts_with("//") {
+    let blank = rest.len() - rest.trim_ascii_start().len();
+    if blank > 0 {
+        (blank, false)
+    } else if word > "br".len() {
+        (word, true)
+    } else if rest.starts_with("//") {
         (rest.find('\n').unwrap_or(rest.len()), false)
     } else if rest.starts_with("/*") {
         (comment_length(rest), false)

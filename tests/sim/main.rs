@@ -82,7 +82,7 @@ mod visits;
 mod workload;
 mod world;
 
-use series::{SWARM, USUAL};
+use series::USUAL;
 
 /// The product's allocator. The simulation makes many small allocations.
 #[global_allocator]
@@ -111,13 +111,9 @@ fn the_simulation_is_built_with_its_mutants() {
 /// For `cargo test`, whose build is not optimised. The extended suite runs all kinds of runs, with more seeds.
 #[test]
 fn a_few_runs_with_random_faults_are_consistent() {
-    let runs = [0, 1].map(|seed| USUAL.run(seed));
+    let running = [0, 1].map(|seed| std::thread::spawn(move || USUAL.run(seed)));
+    let runs = running.map(|run| run.join().expect("the run passes"));
     assert!(runs.iter().any(|seen| seen.contains_key("crashes")));
-}
-
-#[test]
-fn a_swarm_run_is_consistent() {
-    assert!(SWARM.run(0).contains_key("reads of several lists"));
 }
 
 #[test]

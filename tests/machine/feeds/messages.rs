@@ -168,6 +168,7 @@ fn publish_beside_a_merger(seed: u64) -> (Vec<bool>, String) {
 }
 
 #[test]
+#[ignore = "extended suite"]
 fn a_message_comes_once_and_after_all_that_was_acknowledged_before_it() {
     test_support::mutants::mutate();
     for seed in 0..200 {
