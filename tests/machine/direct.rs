@@ -72,11 +72,11 @@ fn ask(talk: &mut Talk, text: &str, strict: bool) -> Response {
 #[ignore = "extended suite"]
 fn direct_and_buffered_runs_have_the_same_effect() {
     for seed in 0..SEEDS {
-        let mut random_u64 = Chance(seed);
+        let mut chance = Chance(seed);
         let (mut direct, mut buffered) = (Talk::new(GroupId::Shard(0)), Talk::new(GroupId::Shard(0)));
         let mut frozen = Vec::new();
         for _ in 0..RUNS {
-            let text = random_u64.run();
+            let text = chance.run();
             let replies = ask(&mut direct, &text, false);
             assert_eq!(replies, ask(&mut buffered, &text, true), "seed {seed}: {text}");
             let (d, b) = (direct.state(), buffered.state());
@@ -98,11 +98,11 @@ fn direct_and_buffered_runs_have_the_same_effect() {
                 );
             }
             frozen.truncate(2);
-            if random_u64.below(3) == 0 {
+            if chance.below(3) == 0 {
                 let slots = d.keyspace().freeze();
                 frozen.insert(0, (slots.clone(), format!("{slots:?}")));
             }
-            let step = random_u64.below(20);
+            let step = chance.below(20);
             direct.now += step;
             buffered.now += step;
         }

@@ -55,7 +55,7 @@ impl Bank {
     }
 
     pub fn step(&self, session: &mut Session) {
-        if session.random_u64(15) {
+        if session.chance(15) {
             self.look(session);
         } else {
             self.transfer(session);
@@ -96,7 +96,7 @@ impl Bank {
 
     fn look(&self, session: &mut Session) {
         let keys = (0..ACCOUNTS).map(|n| account(session.world, n));
-        let fate = if session.random_u64(50) {
+        let fate = if session.chance(50) {
             let gets: Vec<_> = keys.map(|key| words(&["GET", &key])).collect();
             session.multi(&gets)
         } else {

@@ -34,7 +34,7 @@ impl Counters {
         let second = (first + session.rng.random_range(1..COUNTERS)) % COUNTERS;
         let name = |n: u64| session.world.key(&format!("counter:{n}"));
         let (first, second) = (name(first), name(second));
-        if session.random_u64(50) {
+        if session.chance(50) {
             let fate = session.call(&["INCR", &first]);
             self.note(session.world, &[&first], &fate);
         } else {

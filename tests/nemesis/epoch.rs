@@ -270,7 +270,7 @@ fn run_fault(cluster: &mut Cluster, world: &World, loads: &Loads, kind: Kind) ->
     let gaps = loads.probes.gaps(world);
     let mut without = None;
     if let Some(majority) = &fault.majority
-        && cluster.random_u64(50)
+        && cluster.chance(50)
     {
         cluster.wait_quorum(majority);
         without = settle(cluster, world, &fault, majority);

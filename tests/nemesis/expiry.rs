@@ -52,7 +52,7 @@ impl Expiry {
             (at < count).then(|| keys.watched[at].clone())
         };
         match picked {
-            Some(key) if !session.random_u64(4) => self.look(session, &key, honest),
+            Some(key) if !session.chance(4) => self.look(session, &key, honest),
             _ => self.set(session),
         }
     }
@@ -64,7 +64,7 @@ impl Expiry {
             keys.next += 1;
             keys.next
         };
-        let life = if session.random_u64(70) { SHORT } else { LONG };
+        let life = if session.chance(70) { SHORT } else { LONG };
         let life = session.rng.random_range(life);
         let set_at = session.world.time();
         let fate = session.call(&[
@@ -93,7 +93,7 @@ impl Expiry {
         let name = name(world, key.number);
         let invoked = world.time();
         // Reads use all nodes.
-        if session.random_u64(20) {
+        if session.chance(20) {
             session.move_on();
         }
         let Fate::Done(reply) = session.call(&["GET", &name]) else {

@@ -74,7 +74,7 @@ impl Cluster {
         self.rng.random_range(least..=most)
     }
 
-    pub fn random_u64(&mut self, percent: u32) -> bool {
+    pub fn chance(&mut self, percent: u32) -> bool {
         self.rng.random_ratio(percent, 100)
     }
 

@@ -82,7 +82,7 @@ impl<'a> Follower<'a> {
         let after = self.consumer.position();
         let request = ["XREAD", "COUNT", &count, "BLOCK", "500", "STREAMS", &feed, after];
         let replies = self.session.look(&[words(&request)]);
-        if replies.is_none() || self.session.random_u64(1) {
+        if replies.is_none() || self.session.chance(1) {
             self.session.move_on();
         }
         let streams = replies.iter().flatten().flat_map(items);

@@ -85,7 +85,7 @@ impl Lists {
     }
 
     fn some_place(session: &mut Session) -> u64 {
-        let places = if session.random_u64(40) { HOT } else { LISTS };
+        let places = if session.chance(40) { HOT } else { LISTS };
         session.rng.random_range(0..places)
     }
 
@@ -129,7 +129,7 @@ impl Lists {
             _ => {
                 let count = session.rng.random_range(1..=4);
                 let op = |_| {
-                    if session.random_u64(60) {
+                    if session.chance(60) {
                         self.append(session)
                     } else {
                         self.read(session)
@@ -142,7 +142,7 @@ impl Lists {
     }
 
     fn one_command(&self, session: &mut Session) {
-        let op = if session.random_u64(50) {
+        let op = if session.chance(50) {
             self.append(session)
         } else {
             self.read(session)
@@ -168,14 +168,14 @@ impl Lists {
 
     /// 2 commands, or 6 to 12, in one write and without MULTI: only reads, only appends, or both.
     fn pipeline(&self, session: &mut Session) {
-        let count = if session.random_u64(40) {
+        let count = if session.chance(40) {
             session.rng.random_range(6..=12)
         } else {
             2
         };
         let appends = [0, 50, 100][session.rng.random_range(0..3)];
         let op = |_| {
-            if session.random_u64(appends) {
+            if session.chance(appends) {
                 self.append(session)
             } else {
                 self.read(session)
@@ -195,8 +195,8 @@ impl Lists {
 
     fn transaction(&self, session: &mut Session, ops: Vec<Op>) {
         let invoked = session.world.time();
-        let fate = if session.random_u64(40) {
-            let request = script(session.world, &ops, session.random_u64(50));
+        let fate = if session.chance(40) {
+            let request = script(session.world, &ops, session.chance(50));
             let request: Vec<&str> = request.iter().map(String::as_str).collect();
             session.call(&request)
         } else {

@@ -260,7 +260,7 @@ impl<'a> Session<'a> {
         self.turn += 1;
     }
 
-    pub fn random_u64(&mut self, percent: u32) -> bool {
+    pub fn chance(&mut self, percent: u32) -> bool {
         self.rng.random_ratio(percent, 100)
     }
 
