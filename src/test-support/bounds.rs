@@ -53,8 +53,10 @@ fn parse(word: &str) -> (&'static Bound, usize) {
         .expect("QUORATE_SIM_BOUNDS has words such as PARKED_MAX=1");
     let bound = ALL.iter().find(|bound| bound.name == name);
     (
-        bound.expect("the name of a bound"),
-        value.parse().expect("a number"),
+        bound.unwrap_or_else(|| panic!("QUORATE_SIM_BOUNDS: src/base/bounds.rs declares no {name}")),
+        value
+            .parse()
+            .unwrap_or_else(|_| panic!("QUORATE_SIM_BOUNDS: {name} must be a number, not '{value}'")),
     )
 }
 

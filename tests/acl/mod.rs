@@ -27,7 +27,7 @@ use drawn::Draw;
 use examples::EXAMPLES;
 use meaning::Meaning;
 use test_support::redis::Server;
-use test_support::seeds::number_from;
+use test_support::seeds::{count_from, number_from};
 use trial::{Trial, words};
 
 use crate::in_process;
@@ -49,7 +49,7 @@ fn users_may_do_the_same_as_in_redis() {
         let tried = trial.run(&words(rules), &requests, &requests);
         differences.extend(tried.err());
     }
-    let limit = Duration::from_secs(number_from("QUORATE_ACL_SECONDS").unwrap_or(5));
+    let limit = Duration::from_secs(count_from("QUORATE_ACL_SECONDS").unwrap_or(5));
     let first = number_from("QUORATE_ACL_SEED").unwrap_or(1);
     let (begin, mut seed) = (Instant::now(), first);
     while begin.elapsed() < limit && differences.len() < DIFFERENCES_MAX {

@@ -26,7 +26,7 @@ use generate::{Command, Generator, Order};
 use machine::Machine;
 use pair::{Pair, Pairs};
 use test_support::redis::{Connection, Server};
-use test_support::seeds::number_from;
+use test_support::seeds::{count_from, number_from};
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply};
 use times::Times;
@@ -277,7 +277,7 @@ fn either_protocol(rng: &mut StdRng) -> Protocol {
 
 /// Runs rounds with consecutive seeds until the time is over.
 fn rounds(mut round: impl FnMut(u64) -> Result<usize, String>) {
-    let limit = Duration::from_secs(number_from("QUORATE_DIFF_SECONDS").unwrap_or(8));
+    let limit = Duration::from_secs(count_from("QUORATE_DIFF_SECONDS").unwrap_or(8));
     let first = number_from("QUORATE_DIFF_SEED").unwrap_or(1);
     let (begin, mut seed, mut commands) = (Instant::now(), first, 0);
     let mut differences = Vec::new();

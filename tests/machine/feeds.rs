@@ -16,6 +16,7 @@ use quorate_machine::Command;
 use serde_json::Value as Json;
 
 use test_support::mutants::mutate;
+use test_support::seeds::{seeds, to_replay};
 
 const SEEDS: u64 = 150;
 
@@ -67,15 +68,15 @@ fn each_mutant_of_feeds_is_found() {
 #[ignore = "extended suite"]
 fn a_consumer_rebuilds_the_cluster_from_a_backup_and_the_feed() {
     mutate();
-    let seeds = test_support::seeds::seeds(SEEDS);
+    let seeds = seeds(SEEDS);
     let mut counts = random::Counts::new();
     for seed in seeds.clone() {
         let run = std::panic::catch_unwind(|| random::run_seed(seed));
-        for (what, count) in run.unwrap_or_else(|_| panic!("seed {seed} fails")) {
+        for (what, count) in run.unwrap_or_else(|_| panic!("it fails with {}", to_replay(seed))) {
             *counts.entry(what).or_default() += count;
         }
     }
-    let runs = seeds.end - seeds.start;
+    let runs = seeds.end() - seeds.start() + 1;
     println!("{runs} runs: {counts:?}");
     for what in EVENTS {
         let count = counts.get(what).copied().unwrap_or(0);

@@ -10,6 +10,7 @@ use quorate_machine::{
 };
 
 use crate::machine::moving::run_seed;
+use test_support::seeds::{seeds, to_replay};
 use test_support::talk::*;
 
 /// The mutants of moves have to be found within these.
@@ -19,9 +20,9 @@ pub const SEEDS: u64 = 300;
 #[ignore = "extended suite"]
 fn clients_notice_no_move_of_slots() {
     test_support::mutants::mutate();
-    for seed in test_support::seeds::seeds(SEEDS) {
+    for seed in seeds(SEEDS) {
         let run = std::panic::catch_unwind(|| run_seed(seed));
-        assert!(run.is_ok(), "seed {seed} fails");
+        assert!(run.is_ok(), "it fails with {}", to_replay(seed));
     }
 }
 

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use test_support::bounds;
-use test_support::seeds::number_from;
+use test_support::seeds::{count_from, number_from, to_replay};
 
 use crate::profile::Profile;
 use crate::world::World;
@@ -44,8 +44,8 @@ impl Series {
             return None;
         }
         let first = number_from("QUORATE_SIM_FIRST").unwrap_or(0);
-        let seeds = number_from("QUORATE_SIM_SEEDS").unwrap_or(self.seeds);
-        let threads = number_from("QUORATE_SIM_THREADS").unwrap_or(1);
+        let seeds = count_from("QUORATE_SIM_SEEDS").unwrap_or(self.seeds);
+        let threads = count_from("QUORATE_SIM_THREADS").unwrap_or(1);
         let seen: Vec<Stats> = std::thread::scope(|scope| {
             let part = |thread| {
                 move || {
@@ -75,7 +75,8 @@ impl Series {
         match outcome.get_or_init(|| self.run_apart(seed)) {
             Ok(stats) => stats.clone(),
             Err(said) => panic!(
-                "{said}\nseed {seed} fails; to replay it:\n    QUORATE_SIM_SEED={seed} bash tests/extended sim {} --nocapture",
+                "{said}\nseed {seed} fails; to replay it:\n    {} bash tests/extended sim {} --nocapture",
+                to_replay(seed),
                 self.test
             ),
         }

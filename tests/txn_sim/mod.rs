@@ -43,7 +43,7 @@ mod world;
 use checks::judge_alone;
 use log::digest;
 use sim::{Failure, Simulation, run, run_all};
-use test_support::seeds::number_from;
+use test_support::seeds::{count_from, number_from, to_replay};
 use world::World;
 
 /// For `cargo test`. The extended suite runs the others.
@@ -97,7 +97,7 @@ fn simulate(simulation: Simulation, seeds: u64, wanted: &[&str]) {
         return;
     }
     let first = number_from("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = number_from("QUORATE_SIM_SEEDS").unwrap_or(seeds);
+    let seeds = count_from("QUORATE_SIM_SEEDS").unwrap_or(seeds);
     let stats =
         run_all(simulation, first..first + seeds).unwrap_or_else(|failure| fail(simulation, &failure));
     println!("{seeds} runs: {:?}", stats.0);
@@ -121,12 +121,9 @@ fn fail(simulation: Simulation, failure: &Failure) -> ! {
         println!("{line}");
     }
     println!("seed {seed} fails; to replay it:");
-    let also = ["QUORATE_MUTANT", "QUORATE_SIM_JUDGE"]
-        .iter()
-        .filter_map(|name| Some(format!("{name}={} ", std::env::var(name).ok()?)));
-    let also: String = also.collect();
+    let variables = to_replay(seed);
     let test = format!("a_few_runs_of_{simulation:?}").to_lowercase();
-    println!("    {also}QUORATE_SIM_SEED={seed} cargo test --test pure {test} -- --nocapture");
+    println!("    {variables} cargo test --test pure {test} -- --nocapture");
     panic!("seed {seed}: {}", failure.why);
 }
 

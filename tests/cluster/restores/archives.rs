@@ -8,7 +8,7 @@ use std::thread;
 use std::time::Duration;
 
 use quorate::base::{Millis, date};
-use quorate::host::{random_u64, system_clock};
+use quorate::host::system_clock;
 use quorate::import::rdb::{Dump, Item};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -18,6 +18,7 @@ use super::{SOON, join, metric, ok, succeeds, wait_for_rest};
 use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::nodes::members::{Addresses, quorate};
+use test_support::seeds::number_from;
 use test_support::wait::eventually;
 use test_support::wire::Client;
 
@@ -253,12 +254,8 @@ fn change(nodes: &mut Nodes, rng: &mut StdRng, archives: &[PathBuf]) -> String {
 #[test]
 fn random_moments_are_replayed_exactly_or_refused_while_nodes_shards_and_archives_change() {
     allow_elections();
-    let variable = |name| {
-        std::env::var(name)
-            .ok()
-            .map(|text| text.parse::<u64>().expect("a number"))
-    };
-    let seed = variable("QUORATE_TEST_SEED").unwrap_or_else(random_u64);
+    let seed = number_from("QUORATE_TEST_SEED").unwrap_or(1);
+    println!("seed {seed}");
     let (mut rng, folder) = (
         StdRng::seed_from_u64(seed),
         tempfile::tempdir().expect("a directory"),
@@ -275,7 +272,7 @@ fn random_moments_are_replayed_exactly_or_refused_while_nodes_shards_and_archive
     );
     let (mut told, changes) = (
         format!("seed {seed}"),
-        variable("QUORATE_TEST_CHANGES").unwrap_or(4),
+        number_from("QUORATE_TEST_CHANGES").unwrap_or(4),
     );
     let (writes, calm) = thread::scope(|scope| {
         let writer = scope.spawn(|| write(&addresses, &ends));
