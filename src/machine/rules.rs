@@ -141,6 +141,8 @@ impl Rules {
     pub const REPLICATED_MESSAGES: Rules = Rules::RELEASE_0_4;
     /// A coordinator's attempt numbers may wrap around within a term. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const WRAPPING_ATTEMPTS: Rules = Rules::RELEASE_0_4;
+    /// Only the shard that has a request's keys refuses a client's number for good. Of the same release as [`Rules::RELEASE_0_4`].
+    pub(crate) const OWNERS_GIVE_UP: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

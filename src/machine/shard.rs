@@ -357,7 +357,7 @@ impl Shard {
             NumberState::Seen(&Answered::Parked(first)) => {
                 self.head.parked.join(first, ticket);
                 if matches!(request.body, Body::Withdraw) && self.keyspace.rules >= Rules::PARKED_WITHDRAWN {
-                    self.end_wait(first, applying);
+                    self.end_wait(first, Refusal::Deadline, applying);
                 }
                 return true;
             }
@@ -384,7 +384,7 @@ impl Shard {
     fn park(&mut self, ticket: Ticket, request: Request, scope: Scope) -> Option<Response> {
         if PARKED_MAX.is_reached(self.head.parked.len()) {
             // Remembered, so that no copy of the request is executed later.
-            let response = Response::Refused(Refusal::Full);
+            let response = Response::Refused(self.give_up(&request, Refusal::Full));
             self.remember(request.id, &response);
             return Some(response);
         }
@@ -405,16 +405,20 @@ impl Shard {
 
     fn refuse_overdue(&mut self, applying: &mut Applying) {
         while let Some(ticket) = self.head.parked.overdue(self.head.time) {
-            self.end_wait(ticket, applying);
+            let parked = self.head.parked.get(ticket);
+            let why = parked.map_or(Refusal::Deadline, |it| {
+                self.give_up(&it.request, Refusal::Deadline)
+            });
+            self.end_wait(ticket, why, applying);
         }
     }
 
     /// Refuses a parked request and its copies.
-    fn end_wait(&mut self, ticket: Ticket, applying: &mut Applying) {
+    fn end_wait(&mut self, ticket: Ticket, why: Refusal, applying: &mut Applying) {
         let Some(parked) = self.unpark(ticket) else { return };
         let response = match parked.attempt {
             Some(_) => Response::Vote(Vote::No(No::Late)),
-            None => Response::Refused(Refusal::Deadline),
+            None => Response::Refused(why),
         };
         // Remembered, so that no copy of the request is executed later.
         self.remember(parked.request.id, &response);

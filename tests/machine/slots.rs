@@ -139,6 +139,28 @@ fn only_a_clients_number_can_be_used_again_after_the_answer_moved() {
     assert_eq!(talk.ask(own(of_gateway)), refused(Refusal::Moved));
 }
 
+/// A gateway with an old map sent a copy of a client's command to the key's former shard, where it waited behind a transaction on all
+/// keys. At its deadline the client was told that nothing had happened, and then the key's new shard ran another copy.
+#[test]
+fn only_the_shard_that_has_the_key_gives_up_a_clients_number() {
+    let (mut from, mut to) = (Talk::shard(), Talk::new(GroupId::Shard(1)));
+    hand_over(1, &mut from, &mut to, &["gone"]);
+    let on_all_keys = prepare_if(attempt(5, 1), "DBSIZE", &[Condition::Given(1)]);
+    assert_eq!(from.ask(first_phase(on_all_keys)), yes(&[Reply::Int(0)]));
+    let deadline = from.now + 50;
+    let gone = from.parks(run("INCR gone").numbered(1, 1).until(deadline));
+    let here = from.parks(run("INCR here").numbered(2, 1).until(deadline));
+    from.now += 100;
+    assert_eq!(
+        from.entry(vec![sweep()])[..2],
+        [
+            (gone, refused(Refusal::Moved)),
+            (here, refused(Refusal::Deadline))
+        ]
+    );
+    assert_eq!(to.ask(run("INCR gone").numbered(1, 1)), int(1));
+}
+
 #[test]
 fn recorded_replies_and_finished_numbers_are_known_in_the_new_shard() {
     let (mut from, mut to) = (Talk::shard(), Talk::new(GroupId::Shard(1)));

@@ -122,6 +122,18 @@ impl Shard {
         })
     }
 
+    /// The refusal for a request that can't wait any longer. `why` promises that no copy of it will run. For a client's number, only the
+    /// shard that has the keys can promise that, since another gateway may have sent a copy there.
+    pub(super) fn give_up(&self, request: &Request, why: Refusal) -> Refusal {
+        let is_of_client = request.id.is_some_and(|id| gateway_of(id.session).is_none());
+        let is_moved = matches!(&request.body, Body::Run { commands, conditions, .. } if self.is_moved(commands, conditions, false));
+        if is_of_client && is_moved && self.keyspace.rules >= Rules::OWNERS_GIVE_UP {
+            Refusal::Moved
+        } else {
+            why
+        }
+    }
+
     pub(crate) fn remember(&mut self, id: Option<RequestId>, response: &Response) {
         if id.is_some() {
             self.keep(id, &[], response.clone());
