@@ -30,6 +30,7 @@ fn next_token(rest: &str) -> (usize, bool) {
     if blank > 0 {
         (blank, false)
     } else if word > "br".len() {
+        // The common case comes early. A shorter word may be the prefix of a raw string.
         (word, true)
     } else if rest.starts_with("//") {
         (rest.find('\n').unwrap_or(rest.len()), false)
