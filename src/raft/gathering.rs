@@ -69,7 +69,7 @@ impl Gathering {
     /// Counts a new request, which stands for those of `count` clients. It may end a wait.
     #[must_use]
     pub(crate) fn come_as(self: &Arc<Self>, count: usize) -> Presence {
-        self.lulls.note_input(Stage::Entries);
+        self.lulls.note_input(Stage::Entries, count);
         let mut state = self.state.lock();
         state.present += count;
         state.most = state.most.max(state.present);

@@ -220,11 +220,17 @@ impl LogStore {
             callback.io_completed(result);
         });
         self.journal.queue(records, Some(done))?;
-        if self.journal.claim_flush() {
+        self.lulls.note_input(Stage::Sync, 1);
+        if !self.journal.claim_flush() {
+            return Ok(());
+        }
+        if self.lulls.skips(Stage::Sync) {
+            self.journal.flush();
+        } else {
             // Other groups' entries often come with the same message. They would have to wait for a second sync.
             let (journal, lulls) = (self.journal.clone(), Arc::clone(&self.lulls));
             quorate_host::spawn(async move {
-                lulls.wait(Stage::Sync).await;
+                lulls.wait_anyway(Stage::Sync).await;
                 journal.flush();
             });
         }

@@ -9,7 +9,8 @@
 //! nothing new, while no earlier stage is about to. Otherwise the plain writes of one pass would take an entry, and the prepares of the same
 //! pass would wait for the next one.
 //!
-//! No timer is involved, so the thread is never idle meanwhile. A lone request takes one pass for each stage.
+//! No timer is involved, so the thread is never idle meanwhile. But a pass costs a system call, and a lone client never has company. So a
+//! stage whose recent inputs all came alone skips most of its waits, until it gets several at once.
 
 use parking_lot::Mutex;
 
@@ -24,6 +25,8 @@ pub enum Stage {
 
 const STAGES: usize = 3;
 const HOPS: usize = 3;
+/// After so many lone inputs in a row, a stage waits only once in so many times.
+const QUIET: u64 = 16;
 
 impl Stage {
     /// A steady load leaves no lull. Each stage outlasts the one before it.
@@ -42,18 +45,41 @@ struct State {
     inputs: u64,
     /// The tasks of the stage that wait for a lull.
     waiting: usize,
+    /// The inputs since the stage last decided whether to wait.
+    arrived: usize,
+    /// For how many of these decisions in a row that was one at the most.
+    lone: u64,
 }
 
 /// Counts a task as waiting until it is dropped.
 struct Waiting<'a>(&'a Lulls, usize);
 
 impl Lulls {
-    pub fn note_input(&self, stage: Stage) {
-        self.0.lock()[stage as usize].inputs += 1;
+    /// Notes an input that stands for `count` of them.
+    pub fn note_input(&self, stage: Stage, count: usize) {
+        let state = &mut self.0.lock()[stage as usize];
+        state.inputs += 1;
+        state.arrived += count;
     }
 
-    /// Lets other tasks run until there is a lull for this stage.
+    /// Lets other tasks run until there is a lull for this stage, unless it [skips](Lulls::skips) that.
     pub async fn wait(&self, stage: Stage) {
+        if !self.skips(stage) {
+            self.wait_anyway(stage).await;
+        }
+    }
+
+    /// Whether the stage should go on at once this time, because more input is unlikely.
+    pub(crate) fn skips(&self, stage: Stage) -> bool {
+        let (at, mut stages) = (stage as usize, self.0.lock());
+        let is_quiet = stages[..=at].iter().all(|state| state.waiting == 0);
+        let own = &mut stages[at];
+        let is_lone = std::mem::take(&mut own.arrived) <= 1;
+        own.lone = if is_lone { own.lone + 1 } else { 0 };
+        is_quiet && own.lone > QUIET && !own.lone.is_multiple_of(QUIET)
+    }
+
+    pub(crate) async fn wait_anyway(&self, stage: Stage) {
         let at = stage as usize;
         let (mut seen, _waiting) = {
             let own = &mut self.0.lock()[at];
@@ -113,14 +139,31 @@ mod tests {
         let lulls = Lulls::default();
         for (with_input, expected) in [(0, 1), (2, 3), (usize::MAX, Stage::Entries.passes_max())] {
             let arrive = |pass| {
-                lulls.note_input(if pass <= with_input {
+                let stage = if pass <= with_input {
                     Stage::Entries
                 } else {
                     Stage::Sync
-                });
+                };
+                lulls.note_input(stage, 1);
             };
             assert_eq!(passes(&lulls, Stage::Entries, arrive).await, expected);
         }
+    }
+
+    #[tokio::test]
+    async fn a_stage_without_company_rarely_waits_until_it_has_some_again() {
+        let lulls = Lulls::default();
+        let alone = async |times| {
+            let mut sum = 0;
+            for _ in 0..times {
+                sum += passes(&lulls, Stage::Entries, |_| ()).await;
+            }
+            sum as u64
+        };
+        assert_eq!(alone(QUIET).await, QUIET);
+        assert_eq!(alone(3 * QUIET).await, 3);
+        lulls.note_input(Stage::Entries, 2);
+        assert_eq!(alone(QUIET).await, QUIET);
     }
 
     #[tokio::test]

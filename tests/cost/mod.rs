@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 const CLIENTS: usize = 64;
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
@@ -49,7 +49,7 @@ impl Driven<'_> {
         let began = Instant::now();
         let waiting = async {
             while !is_done() {
-                assert!(began.elapsed() < PATIENCE, "the nodes don't answer");
+                assert!(began.elapsed() < TIMEOUT, "the nodes don't answer");
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
@@ -83,20 +83,20 @@ impl Driven<'_> {
             });
         });
         are_right.then(|| Cost {
-            polls: (POLLS.get() - polls) as f64 / CLIENTS as f64,
-            allocations: counted.count_total as f64 / CLIENTS as f64,
+            polls: (POLLS.get() - polls) as f64 / clients.len() as f64,
+            allocations: counted.count_total as f64 / clients.len() as f64,
         })
     }
 
-    fn check(&mut self, address: SocketAddr, (command, expected, most): (&str, &[u8], Cost)) {
+    fn check(&mut self, address: SocketAddr, clients: usize, (command, expected, most): (&str, &[u8], Cost)) {
         let connect = |_| {
             let client = TcpStream::connect(address).expect("the node listens");
             client.set_nonblocking(true).expect("a socket");
             client
         };
-        let mut clients: Vec<TcpStream> = (0..CLIENTS).map(connect).collect();
+        let mut clients: Vec<TcpStream> = (0..clients).map(connect).collect();
         let (began, mut last) = (Instant::now(), None);
-        while began.elapsed() < PATIENCE {
+        while began.elapsed() < TIMEOUT {
             last = self.round(&mut clients, command, expected).or(last);
             if last.is_some_and(|cost| cost.polls <= most.polls && cost.allocations <= most.allocations) {
                 return;
@@ -107,7 +107,7 @@ impl Driven<'_> {
 }
 
 /// Checks the costs of a `SET` and a `GET` at each node of a cluster with one shard.
-fn check(nodes: u16, set: Cost, get: Cost) {
+fn check(nodes: u16, clients: usize, set: Cost, get: Cost) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut config = Config::dev(nodes, 1, 1, dir.path().into()).expect("valid");
     let listeners = (0..3 * nodes).map(|_| TcpListener::bind("127.0.0.1:0").expect("a free port"));
@@ -140,8 +140,8 @@ fn check(nodes: u16, set: Cost, get: Cost) {
     drop(listeners);
     driven.run_until(|| ready.iter().all(|ready| *ready.borrow()));
     for node in &config.nodes {
-        driven.check(node.client, ("SET key:# value", b"+OK\r\n", set));
-        driven.check(node.client, ("GET key:#", b"$5\r\nvalue\r\n", get));
+        driven.check(node.client, clients, ("SET key:# value", b"+OK\r\n", set));
+        driven.check(node.client, clients, ("GET key:#", b"$5\r\nvalue\r\n", get));
     }
     let _inside = driven.runtime.enter();
     driven.nodes.clear();
@@ -158,7 +158,7 @@ fn requests_at_a_single_node_cost_no_more_than_they_did() {
         polls: 4.6,
         allocations: 9.7,
     };
-    check(1, set, GET);
+    check(1, CLIENTS, set, GET);
 }
 
 /// Two of the three nodes forward their writes.
@@ -168,5 +168,19 @@ fn requests_at_each_of_three_nodes_cost_no_more_than_they_did() {
         polls: 5.2,
         allocations: 12.7,
     };
-    check(3, set, GET);
+    check(3, CLIENTS, set, GET);
+}
+
+/// Nearly all of this is the fixed cost of a log entry.
+#[test]
+fn a_lone_request_costs_no_more_than_it_did() {
+    let set = Cost {
+        polls: 68.0,
+        allocations: 175.0,
+    };
+    let get = Cost {
+        polls: 4.0,
+        allocations: 8.0,
+    };
+    check(3, 1, set, get);
 }

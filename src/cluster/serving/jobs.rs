@@ -149,7 +149,7 @@ impl Jobs {
         caller: Option<Caller>,
     ) -> oneshot::Receiver<Told> {
         let (task, told) = oneshot::channel();
-        self.lulls.note_input(Stage::Batches);
+        self.lulls.note_input(Stage::Batches, 1);
         if self
             .scheduler
             .lock()
