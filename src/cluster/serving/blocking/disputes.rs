@@ -16,10 +16,10 @@ const REMEMBERED: Duration = Duration::from_secs(1);
 const LASTS: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
-pub(crate) struct Disputes(Mutex<Known>);
+pub(crate) struct Disputes(Mutex<State>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct State {
     keys: KeyTable<u64, Losses>,
     /// When the last dispute ends.
     ends: Option<Instant>,
@@ -31,7 +31,7 @@ struct Losses {
     until: Instant,
 }
 
-impl Known {
+impl State {
     fn losses(&self, key: u64, now: Instant) -> Option<Losses> {
         self.keys.get(&key).copied().filter(|losses| losses.until > now)
     }
