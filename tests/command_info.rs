@@ -15,6 +15,7 @@ use crate::in_process;
 
 /// Commands whose arity differs from Redis's, and the argument that Quorate adds.
 const KNOWN: &[(&str, &str)] = &[
+    ("exec", "conditions, as in Valkey 9.2"),
     ("multi", "MULTI STRICT"),
     ("zrank", "WITHSCORE, as since Redis 7.2"),
     ("zrevrank", "WITHSCORE, as since Redis 7.2"),
@@ -107,7 +108,11 @@ fn command_describes_every_command_as_redis_does() {
                 fields[1], theirs[1],
                 "{name} has the arity of Redis: remove it from KNOWN"
             );
-            fields[1].clone_from(&theirs[1]);
+            // The conditions of `EXEC` have keys, which also shows in its flags and key specifications.
+            let differing: &[usize] = if name == "exec" { &[1, 2, 8] } else { &[1] };
+            for &at in differing {
+                fields[at].clone_from(&theirs[at]);
+            }
         }
         for (ours, theirs) in fields.iter().zip(theirs).filter(|(ours, theirs)| ours != theirs) {
             differences.push(format!("{name}\n  redis:   {theirs}\n  quorate: {ours}"));

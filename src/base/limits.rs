@@ -45,7 +45,8 @@ pub const MEMCACHED_LINE_BYTES_MAX: usize = 16 << 10;
 pub const MEMCACHED_KEY_BYTES_MAX: usize = 250;
 /// Arguments of all commands in one `MULTI`.
 pub const TXN_BYTES_MAX: usize = 72 << 20;
-/// One `MULTI` queue with [`TXN_COMMAND_BYTES`] added for each command. Allows 150,000 small commands.
+/// One `MULTI` queue with [`TXN_COMMAND_BYTES`] added for each command. Allows 150,000 small commands. The same for the values and
+/// writes of a transaction after `BEGIN`.
 pub const TXN_MEMORY_BYTES_MAX: usize = 80 << 20;
 /// Memory that a small command takes besides its arguments: in the queue, in its log entry, for its lock and
 /// its reply. A node that applies many more commands at once than [`TXN_MEMORY_BYTES_MAX`] allows would be
@@ -55,6 +56,8 @@ pub const TXN_COMMAND_BYTES: usize = 512;
 pub const WATCHED_KEYS_MAX: usize = 64 << 10;
 /// Keys watched by one connection, in bytes.
 pub const WATCHED_BYTES_MAX: usize = 8 << 20;
+/// Keys that a transaction uses between `BEGIN` and `COMMIT`. A further one may take a check of all others.
+pub const DRAFT_KEYS_MAX: usize = 10_000;
 /// The commands and conditions of one transaction; also what a command that reads first has to write.
 pub const WORK_BYTES_MAX: usize = 84 << 20;
 /// The reply to one command, or all replies to one transaction. Beyond it, the command or transaction is refused and has no effect.

@@ -80,7 +80,9 @@ pub use operating::{map, status};
 pub use quorate_txn::{Execution, Outcome, Transaction};
 pub use rpc::absences::{Absence, Halt};
 pub use rpc::known_users::KnownUsers;
-pub use rpc::payloads::{About, ClientPause, Kind, Release, ShardLoad, Size, TrafficPoint};
+pub use rpc::payloads::{
+    About, ClientPause, Kind, OpenTransaction, OpenTransactions, Release, ShardLoad, Size, TrafficPoint,
+};
 pub use rpc::{caller, sent, traces};
 pub use serving::blocking::queued_client::QueuedClient;
 pub use serving::commit::outcomes::Outcomes;
@@ -88,6 +90,8 @@ pub use serving::execute::Answered;
 pub use serving::execute::computed::functions::Functions;
 pub use serving::execute::conflicts::Conflicts;
 pub use serving::execute::context::Context;
+pub use serving::execute::interactive::draft::Draft;
+pub use serving::execute::interactive::{Drafts, Failure};
 pub use serving::execute::planner::Planner;
 pub use serving::execute::turns::{KeyTurns, Turn};
 pub use serving::execute::watching::Watching;

@@ -13,8 +13,10 @@ use super::commands::{Lend, Redo, Touches};
 use super::key_table::KeyTable;
 use super::keyspace::Keyspace;
 use super::overlay::Overlay;
+use super::values::ValueRef;
 use super::writes::{Writes, moved};
 use super::{Command, Rules};
+use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, Reply};
 
@@ -114,6 +116,40 @@ impl Effects {
         self.steps.clear();
     }
 
+    /// Adds the effects of a later command of the same transaction, which has changed no whole database. `time` is when that ran, unless
+    /// it is the time of the commit's commands.
+    pub fn append(&mut self, next: Effects, time: Option<Millis>) {
+        self.written.extend(next.written);
+        self.replaced.extend(next.replaced);
+        self.loans.extend(next.loans);
+        self.steps.extend(next.steps.into_iter().map(|step| match time {
+            Some(time) => Command::Redo(Arc::new(Redo {
+                keys: keys_of(&step).into_iter().cloned().collect(),
+                time,
+                commands: vec![step],
+            })),
+            None => step,
+        }));
+    }
+
+    /// Commits the key by its value, if it is written.
+    pub fn replace(&mut self, key: &Bytes) {
+        self.replaced.insert(key.clone());
+    }
+
+    pub fn written(&self) -> impl Iterator<Item = &Bytes> {
+        self.written.iter()
+    }
+
+    /// Approximate size of the commands that are kept, in bytes.
+    #[must_use]
+    pub fn weight(&self) -> usize {
+        self.steps
+            .iter()
+            .map(|step| step.weight() + TXN_COMMAND_BYTES)
+            .sum()
+    }
+
     /// Whether the key may have been written.
     #[must_use]
     pub fn includes(&self, key: &[u8]) -> bool {
@@ -158,19 +194,34 @@ impl Effects {
     /// The commands to commit. `now` has the new values, and the commands ran at `time`. Also returns the keys whose events their shards
     /// publish. There are none under [`Rules::REDO`].
     #[must_use]
-    pub fn commit(mut self, now: &Keyspace, time: Millis) -> (Vec<Command>, BTreeSet<Bytes>) {
+    pub fn commit(self, now: &Keyspace, time: Millis) -> (Vec<Command>, BTreeSet<Bytes>) {
+        self.commit_of(
+            |key| now.get(key).map(|it| (it.value(), it.expires())),
+            now.rules,
+            time,
+        )
+    }
+
+    /// As [`Effects::commit`], with a function for the new value and expiry of a key.
+    #[must_use]
+    pub fn commit_of<'a>(
+        mut self,
+        now: impl Fn(&[u8]) -> Option<(ValueRef<'a>, Option<Millis>)>,
+        rules: Rules,
+        time: Millis,
+    ) -> (Vec<Command>, BTreeSet<Bytes>) {
         let (mut all, mut repeated) = (Vec::new(), BTreeSet::new());
         if !self.databases.is_unchanged() {
             all.push(Command::Arrange(std::mem::take(&mut self.databases)));
         }
         for group in self.groups() {
             let is_replaced = group.keys.iter().any(|key| self.replaced.contains(key));
-            if is_replaced || !group.is_cheaper_than(now) {
+            if is_replaced || !group.is_cheaper_than(|key| Some(now(key)?.0.weight())) {
                 for key in group.keys.into_iter().filter(|key| self.written.contains(key)) {
-                    let value = now.get(&key).map(|it| (it.value().to_value(), it.expires()));
+                    let value = now(&key).map(|(value, expires)| (value.to_value(), expires));
                     all.push(Command::Put { key, value });
                 }
-            } else if now.rules >= Rules::REDO {
+            } else if rules >= Rules::REDO {
                 let (keys, commands) = (group.keys, group.steps);
                 all.push(Command::Redo(Arc::new(Redo { keys, time, commands })));
             } else {
@@ -186,11 +237,8 @@ impl Effects {
 impl Group {
     /// Whether to commit the steps instead of the values. If memory is full, commands that only remove something are still accepted, while
     /// a value may not be.
-    fn is_cheaper_than(&self, values: &Keyspace) -> bool {
-        let weights = self
-            .keys
-            .iter()
-            .filter_map(|key| Some(values.get(key)?.value().weight()));
+    fn is_cheaper_than(&self, weight_of: impl Fn(&Bytes) -> Option<usize>) -> bool {
+        let weights = self.keys.iter().filter_map(weight_of);
         let Some(weight) = weights.max().filter(|_| !self.steps.is_empty()) else {
             return false;
         };

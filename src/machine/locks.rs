@@ -182,6 +182,7 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
             | Condition::Held { key, .. }
             | Condition::Digest { key, .. }
             | Condition::Entries { key, .. }
+            | Condition::Value { key, .. }
             | Condition::Pending { key, .. } => {
                 keys.push(key.clone());
             }

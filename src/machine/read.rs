@@ -334,6 +334,11 @@ impl Shard {
                 self.living(key).is_some_and(is_same) || mutant::is(Mutant::DigestUnchecked)
             }
             Condition::Entries { key, digest } => self.entries_digest(key) == Some(*digest),
+            Condition::Value { key, wanted } => {
+                let stored = self.living(key);
+                wanted.holds(stored.as_ref().map(|it| it.value())) == Ok(true)
+                    || mutant::is(Mutant::ValuesUncompared) && stored.is_some()
+            }
             Condition::Held { key, token } => {
                 self.living(key).and_then(|it| it.value().token()) == Some(*token)
             }

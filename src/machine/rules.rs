@@ -152,6 +152,8 @@ impl Rules {
     pub const JOINED_WRITES: Rules = Rules::RELEASE_0_4;
     /// Each request of a log entry has its own random numbers. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const SEED_PER_REQUEST: Rules = Rules::RELEASE_0_4;
+    /// [`Condition::Value`], and a [`Command::Redo`] inside another. All nodes know `BEGIN`. Of the same release as [`Rules::RELEASE_0_4`].
+    pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -228,6 +230,7 @@ impl Request {
             Condition::Entries { .. } => Rules::EXACT_WATCHES,
             Condition::At(_) | Condition::Digest { .. } => Rules::TIMED_COMMITS,
             Condition::Pending { .. } => Rules::QUEUES,
+            Condition::Value { .. } => Rules::INTERACTIVE,
             _ => Rules::FIRST,
         });
         let options = terms.options.iter().map(|option| match option {

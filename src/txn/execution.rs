@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use quorate_base::slot::slot_of;
-use quorate_base::{Mutant, Reply, RequestId, mutant};
+use quorate_base::{Micros, Mutant, Reply, RequestId, mutant};
 use quorate_machine::{Command, Condition, Touches};
 
 /// With the pauses between them, so many tries take some tenths of a second. The client that goes first may be on a node that hangs.
@@ -27,6 +27,8 @@ pub struct Execution {
     pub strict: bool,
     /// Its connection has a turn on the watched keys.
     pub has_turn: bool,
+    /// The latest time that a script has seen whose effects are among the commands.
+    pub script_time: Option<Micros>,
     /// The shards that commands on all keys read. `None`: all.
     pub shards: Option<Vec<u16>>,
     /// The commands are independent, and only run together because that is faster. It isn't if their replies are large, since a

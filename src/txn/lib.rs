@@ -81,6 +81,6 @@ pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};
 pub use route::{Route, Situation, classify, coordinator_among, with_locks};
 pub use scheduler::{BatchId, Commit, Forwarded, Job, Needs, Next, Number, Protocol, Scheduler, Tried};
-pub use scratch::{Ran, Scratch};
+pub use scratch::{Changes, Ran, Scratch};
 pub use serving::{Driver, serve};
 pub use stamped::{Stamped, Used};

@@ -27,6 +27,15 @@ pub struct Ran {
     pub written: Vec<Bytes>,
 }
 
+/// What transactions have done, for a caller that commits it later.
+#[derive(Debug, Default)]
+pub struct Changes {
+    /// The keys that were written.
+    pub values: Vec<(Bytes, Held)>,
+    pub effects: Effects,
+    pub published: Vec<Publication>,
+}
+
 #[derive(Debug)]
 pub struct Scratch {
     keyspace: Keyspace,
@@ -158,6 +167,25 @@ impl Scratch {
         let mut published = std::mem::take(&mut self.published);
         published.retain(|one| !matches!(one, Publication::Event(notice) if repeated.contains(&notice.key)));
         (commands, published)
+    }
+
+    /// In place of [`Scratch::commit`].
+    #[must_use]
+    pub fn take_changes(&mut self) -> Changes {
+        let held = |key: &Bytes| {
+            self.keyspace
+                .get(key)
+                .map(|it| (it.value().to_value(), it.expires()))
+        };
+        Changes {
+            values: self
+                .effects
+                .written()
+                .map(|key| (key.clone(), held(key)))
+                .collect(),
+            effects: std::mem::take(&mut self.effects),
+            published: std::mem::take(&mut self.published),
+        }
     }
 
     /// The values after all transactions.

@@ -166,6 +166,8 @@ hunts! {
         steps_unnumbered: 0, "not exactly once";
         lost_watch_forgotten: 0, "EXEC has run";
         blocking_copy_waits: 0, "not exactly once: a pop";
+        lost_begin_forgotten: 0, "not exactly once";
+        lost_commit_unasked: 0, "not exactly once";
     }
     OF_UNANSWERED {
         requests_unnumbered: 0, "increments acknowledged";
@@ -183,6 +185,7 @@ hunts! {
         doubt_taken_for_loss: 9, "a conflict is invented";
         retries_queue_again: 12, "a client starves";
         waiters_spoil_turns: 13, "a client starves";
+        turns_never_widen: 14, "a client starves" | "contention collapses";
     }
     OF_SHRINKING {
         joint_configuration_skipped: 0, STALE;
@@ -197,6 +200,10 @@ hunts! {
     }
     SWARM {
         reads_pass_later_locks: 93, CYCLE;
+        values_uncompared: 0, CYCLE;
+        drafts_unvalidated: 0, CYCLE;
+        moment_by_replica: 0, CYCLE;
+        only_writes_checked: 0, CYCLE;
     }
     USUAL {
         sync_skipped: 1, "the journal ends before";

@@ -225,6 +225,20 @@ macro_rules! with_faults_of_transactions {
             PlanDropsLoneConditions "plan-drops-lone-conditions" "P1" Logs;
             /// A transaction over several shards is committed although the lock that it requires is lost.
             LocksBindOneShard "locks-bind-one-shard" "P1" Logs;
+            /// `IFEQ` and the other conditions of `EXEC` hold for any key that exists.
+            ValuesUncompared "values-uncompared" "P1" Nodes;
+            /// After `BEGIN`, a further key is read without a check that the earlier ones are unchanged.
+            DraftsUnvalidated "drafts-unvalidated" "P1" Nodes;
+            /// After `BEGIN`, a key counts as unchanged if the gateway's own replica knows of no change.
+            MomentByReplica "moment-by-replica" "P1" Nodes;
+            /// `COMMIT` checks only the keys that the transaction writes, which allows write skew.
+            OnlyWritesChecked "only-writes-checked" "P1" Nodes;
+            /// After `BEGIN`, a transaction has a turn only on the first disputed keys that it reads.
+            TurnsNeverWiden "turns-never-widen" "P28" Nodes;
+            /// A resumable connection goes on outside its transaction after a failover.
+            LostBeginForgotten "lost-begin-forgotten" "P14" Nodes;
+            /// After a failover, `COMMIT` reports an abort without asking whether an earlier copy has committed.
+            LostCommitUnasked "lost-commit-unasked" "P4" Nodes;
         }
     };
 }

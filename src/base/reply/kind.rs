@@ -45,6 +45,8 @@ pub enum ErrorKind {
     OverLimit,
     /// `EXEC` had no effect. The text may quote the error that has caused that.
     Discarded,
+    /// A key has changed since a transaction after `BEGIN` has read it. The whole transaction may succeed in another try.
+    Conflict,
     /// `XACKCHECK` didn't find its entry pending.
     NotPending,
     /// A stream or its consumer group doesn't exist.
@@ -69,6 +71,7 @@ impl ErrorKind {
             "OOM" => ErrorKind::OutOfMemory,
             "UNKNOWN" => ErrorKind::Unknown,
             "EXECABORT" => ErrorKind::Discarded,
+            "CONFLICT" => ErrorKind::Conflict,
             "NOTPENDING" => ErrorKind::NotPending,
             "NOGROUP" => ErrorKind::NoGroup,
             "CLIENT_ERROR" | "SERVER_ERROR" => ErrorKind::Memcached,

@@ -65,6 +65,12 @@ impl Node {
         let _ = self.node_state().certificate.set(certificate);
     }
 
+    /// Lets `TXN LIST` show the transactions that this node's clients have begun.
+    pub fn list_open_by(&self, list: super::state::ListOpen) {
+        // Can't fail: this is called once.
+        let _ = self.node_state().list_open.set(list);
+    }
+
     /// Lets the consoles of other nodes show how busy this one is.
     pub fn tell_traffic_by(&self, traffic: super::state::Traffic) {
         // Can't fail: this is called once.
@@ -119,6 +125,12 @@ impl Node {
     #[must_use]
     pub fn knows_segments(&self) -> bool {
         self.agreed_rules() >= Rules::SEGMENTS
+    }
+
+    /// Whether `BEGIN` and the conditions of `EXEC` can be used. They can once an upgrade is final.
+    #[must_use]
+    pub fn knows_interactive(&self) -> bool {
+        self.agreed_rules() >= Rules::INTERACTIVE
     }
 
     /// Whether pops can be lent. They can once an upgrade is final.

@@ -18,6 +18,7 @@ use crate::serving::blocking::queued_client::QueuedClient;
 use crate::serving::execute::Answered;
 use crate::serving::execute::computed::functions::Functions;
 use crate::serving::execute::context::Context;
+use crate::serving::execute::interactive::Drafts;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::shards::versions::versions;
 use crate::serving::execute::turns::KeyTurns;
@@ -35,6 +36,11 @@ impl Node {
     #[must_use]
     pub fn planner(&self) -> &Planner {
         &self.parts().basics.planner
+    }
+
+    #[must_use]
+    pub fn drafts(&self) -> &Drafts {
+        &self.parts().batching.drafts
     }
 
     #[must_use]

@@ -28,6 +28,8 @@ use crate::serving::execute::computed::runner::Runner;
 use crate::serving::execute::computed::values::Surroundings;
 use crate::serving::execute::conflicts::Conflicts;
 use crate::serving::execute::guests::Guests;
+use crate::serving::execute::interactive::Drafts;
+use crate::serving::execute::interactive::reads::DraftReads;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::shards::bundling::Bundles;
 use crate::serving::execute::shards::independent::Independent;
@@ -280,6 +282,7 @@ pub(crate) struct Batching {
     pub batches: Arc<Batches>,
     pub guests: Arc<Guests>,
     pub executor: Arc<Executor>,
+    pub drafts: Drafts,
 }
 
 fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<Attempts> {
@@ -304,7 +307,6 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
     });
     Arc::new(Attempts {
         router: router.clone(),
-        settings: state.settings.clone(),
         memory: state.memory.clone(),
         pubsub: state.pubsub.clone(),
         contention: Arc::clone(&state.contention),
@@ -359,10 +361,22 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         executor: Arc::clone(&executor),
         guards: OnceLock::new(),
     });
+    let drafts = Drafts {
+        reads: DraftReads {
+            planner: Arc::clone(&basics.planner),
+            time: Arc::clone(&basics.time),
+            reader: Arc::clone(&basics.reader),
+            plans: Arc::clone(&basics.plans),
+            fetcher: Arc::clone(&computing.fetcher),
+        },
+        runner: Arc::clone(&computing.runner),
+        executor: Arc::clone(&executor),
+    };
     Batching {
         batches,
         guests,
         executor,
+        drafts,
     }
 }
 

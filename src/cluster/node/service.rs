@@ -119,6 +119,9 @@ impl NodeState {
             PeerRequest::Traffic(steps) => {
                 PeerReply::Traffic(self.traffic.get().map_or_else(Vec::new, |newest| newest(*steps)))
             }
+            PeerRequest::OpenTransactions => {
+                PeerReply::OpenTransactions(self.list_open.get().map(|list| list()).unwrap_or_default())
+            }
             PeerRequest::Users(known) => PeerReply::Users(self.users.newer_than(*known)),
             PeerRequest::StoredSettings(known) => PeerReply::StoredSettings(
                 Some(self.settings.stored()).filter(|stored| stored.version() > *known),

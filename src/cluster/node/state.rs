@@ -21,7 +21,7 @@ use crate::operating::upkeep::moving::Progress;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::numbering::Numbering;
-use crate::rpc::payloads::{ClientPause, TrafficPoint};
+use crate::rpc::payloads::{ClientPause, OpenTransactions, TrafficPoint};
 use crate::rpc::router::Router;
 use crate::serving::blocking::blocked_clients::BlockedClients;
 use crate::serving::blocking::contention::Contention;
@@ -48,6 +48,9 @@ pub(crate) type ServerCommands = Box<dyn Fn(Node, Vec<Bytes>) -> BoxFuture<'stat
 
 /// Tells how busy the node was in so many of the last steps.
 pub(crate) type Traffic = Box<dyn Fn(usize) -> Vec<TrafficPoint> + Send + Sync>;
+
+/// Lists the transactions that the node's clients have begun.
+pub(crate) type ListOpen = Box<dyn Fn() -> OpenTransactions + Send + Sync>;
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -78,6 +81,7 @@ pub(crate) struct NodeState {
     pub pauser: Arc<OnceLock<Pauser>>,
     /// Set at the same time.
     pub traffic: Arc<OnceLock<Traffic>>,
+    pub list_open: Arc<OnceLock<ListOpen>>,
     /// Subscriptions of this node's clients.
     pub pubsub: PubSub,
     /// Gateways that get reports of writes, for `CLIENT TRACKING`.
@@ -150,6 +154,7 @@ impl NodeState {
                 memory: memory.clone(),
             },
             traffic: Arc::default(),
+            list_open: Arc::default(),
             scripts: Scripts::default(),
             host_masters: HostMasters::default(),
             pauser: Arc::default(),

@@ -11,6 +11,7 @@ use super::absences::{Absence, EntryReply, EntryRequest};
 use super::payloads::About;
 use super::payloads::LogEnd;
 use super::payloads::MemoryRequest;
+use super::payloads::OpenTransactions;
 use super::payloads::Pulse;
 use super::payloads::Release;
 use super::payloads::ScriptRequest;
@@ -200,6 +201,8 @@ pub enum PeerRequest {
     Disputed(Vec<u64>),
     /// Shard: requests of several clients. Gets a [`PeerReply::Bundled`] whenever some have ended. After any other reply, none has begun.
     Bundle(Vec<Bundled>),
+    /// Any node: the transactions that its clients have begun.
+    OpenTransactions,
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -353,6 +356,7 @@ pub enum PeerReply {
     },
     /// Some answers to a [`PeerRequest::Bundle`], with their positions.
     Bundled(Vec<(u32, BundledReply)>),
+    OpenTransactions(OpenTransactions),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -488,7 +492,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 34] = [
+        let cases: [(PeerRequest, &[u8]); 35] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -527,6 +531,7 @@ mod tests {
                 PeerRequest::Bundle(vec![Bundled::Read(Read::Functions(9))]),
                 &[1, 3, 57, 1, 1, 4, 9],
             ),
+            (PeerRequest::OpenTransactions, &[1, 3, 58]),
             (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
             (
                 PeerRequest::HostMaster("h".into(), Some(2)),

@@ -57,6 +57,31 @@ pub struct Release {
     pub follows: Option<Rules>,
 }
 
+/// A transaction between `BEGIN` and its end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenTransaction {
+    /// The id of its connection.
+    pub client: u64,
+    pub age_ms: u64,
+    /// The time until its limit. `None`: it has failed.
+    pub left_ms: Option<u64>,
+    pub keys: usize,
+}
+
+impl OpenTransaction {
+    #[must_use]
+    pub fn state(&self) -> &'static str {
+        if self.left_ms.is_some() { "open" } else { "failed" }
+    }
+}
+
+/// The oldest open transactions of a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OpenTransactions {
+    pub oldest: Vec<OpenTransaction>,
+    pub left_out: usize,
+}
+
 /// The figures of a node in a step of some seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrafficPoint {

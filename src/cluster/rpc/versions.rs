@@ -26,7 +26,8 @@ impl PeerRequest {
             PeerRequest::IsNumberAhead(_)
             | PeerRequest::Turn { .. }
             | PeerRequest::Disputed(_)
-            | PeerRequest::Bundle(_) => 20,
+            | PeerRequest::Bundle(_)
+            | PeerRequest::OpenTransactions => 20,
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)
             | PeerRequest::Entry(_)

@@ -104,4 +104,6 @@ settings! {
     NeverEvict ["never-evict"] Form::Protection, 0;
     /// Quorate's own: the milliseconds for which a connection may keep its turn between `WATCH` and `EXEC`. 0: nobody takes turns.
     WatchTurnLimit ["watch-turn-limit"] Form::Int(0, 1000), 100;
+    /// Quorate's own: the milliseconds from `BEGIN` after which a transaction fails.
+    TransactionTimeLimit ["transaction-time-limit"] Form::Int(1, 600_000), 30_000;
 }

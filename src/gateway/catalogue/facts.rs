@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 
+use super::conditions;
 use super::keys::{self, KeyPosition, Nowhere};
 use quorate_base::Names;
 use quorate_machine::commands::{
@@ -250,6 +251,10 @@ impl Fact {
             .is_some_and(|spec| spec.has_patterns() && spec.may_write())
         {
             all.extend(keys::sort_store(request).map(|at| (at, "OW update")));
+        }
+        if self.has(Tag::HasConditions) {
+            let found = conditions::parse(&request[1..]).unwrap_or_default();
+            all.extend(found.into_iter().map(|(at, _)| (at + 1, "RO access")));
         }
         Ok(all)
     }

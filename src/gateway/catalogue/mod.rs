@@ -2,6 +2,7 @@
 //! arguments. Imports no other module of the gateway.
 
 pub mod command;
+pub(crate) mod conditions;
 pub mod docs;
 pub mod errors;
 pub mod facts;

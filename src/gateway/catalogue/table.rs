@@ -41,6 +41,7 @@ pub(crate) fn is_about_data(request: &[Bytes]) -> bool {
     };
     let uses_database = |tag: &Tag| match *tag {
         Tag::UsesDatabase => true,
+        Tag::HasConditions => !args.is_empty(),
         Tag::UsesDatabaseWith(words) => args.first().is_some_and(|arg| is_among(arg, words)),
         _ => false,
     };

@@ -1,5 +1,6 @@
 //! `TXN`: lists transactions in progress, and finds out or settles the outcome of one by its id.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -7,8 +8,10 @@ use bytes::Bytes;
 use crate::access::accounts::Login;
 use crate::shared::Shared;
 use quorate_base::limits::TXN_WAIT_MS_MAX;
-use quorate_base::{GroupId, Millis, Reply, TxnId};
-use quorate_cluster::{Asker, Known, Node, Overview, Question, TransactionRow, status};
+use quorate_base::{GroupId, Millis, NodeId, Reply, TxnId};
+use quorate_cluster::{
+    Asker, Known, Node, OpenTransaction, OpenTransactions, Overview, Question, TransactionRow, status,
+};
 use quorate_machine::{Row, SessionOwner};
 
 const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id [RECENT], \
@@ -74,12 +77,12 @@ fn asker(node: &Node, shared: &Shared, login: &Login, is_recent: bool) -> Asker 
 
 /// `TXN LIST`.
 pub(crate) async fn unfinished(node: &Node) -> Reply {
-    let mut overview = status::overview(node, None).await;
+    let (mut overview, open) = futures::join!(status::overview(node, None), status::open_transactions(node));
     // Keys are data, which a user may have lost the right to.
     if node.users().may_be_outdated() {
         overview.hide_keys();
     }
-    list(&overview)
+    list(&overview, &open)
 }
 
 fn limit(ms: &[u8]) -> Option<Duration> {
@@ -111,8 +114,8 @@ fn texts<T: ToString>(all: impl IntoIterator<Item = T>) -> Reply {
     Reply::Array(all.into_iter().map(|each| text(&each)).collect())
 }
 
-/// A row for each transaction, then one for each group that left out some or didn't answer.
-fn list(overview: &Overview) -> Reply {
+/// A row for each transaction, then one for each group that left out some or didn't answer. Those after `BEGIN` follow.
+fn list(overview: &Overview, open: &BTreeMap<NodeId, OpenTransactions>) -> Reply {
     let mut rows: Vec<Reply> = overview
         .transactions()
         .iter()
@@ -129,7 +132,38 @@ fn list(overview: &Overview) -> Reply {
         ]));
     }
     rows.extend(silent(overview));
+    for (node, open) in open {
+        rows.extend(
+            open.oldest
+                .iter()
+                .map(|one| Reply::Map(begun(*node, one, overview.at))),
+        );
+        if open.left_out > 0 {
+            rows.push(Reply::Map(vec![
+                field("group", text(&format!("node-{node}"))),
+                field("left-out", Reply::count(open.left_out)),
+            ]));
+        }
+    }
     Reply::Array(rows)
+}
+
+/// Such a transaction gets an id only with its commit, so the row names its connection.
+fn begun(node: NodeId, open: &OpenTransaction, now: Millis) -> Fields {
+    let end = if open.left_ms.is_some() {
+        "COMMIT"
+    } else {
+        "ROLLBACK"
+    };
+    vec![
+        field("id", text(&format!("client-{}@node-{node}", open.client))),
+        field("state", text(open.state())),
+        field("age-ms", millis(Some(open.age_ms))),
+        field("deadline", millis(open.left_ms.map(|left| now + left))),
+        field("coordinator", Reply::Nil),
+        field("participants", Reply::Array(Vec::new())),
+        field("waits-for", texts([format!("its client's {end}")])),
+    ]
 }
 
 fn silent(overview: &Overview) -> impl Iterator<Item = Reply> {

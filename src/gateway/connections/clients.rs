@@ -20,8 +20,9 @@ use super::signal::Signal;
 use crate::access::accounts::{Account, Accounts, Login};
 use crate::catalogue::errors::text;
 use quorate_base::Reply;
+use quorate_base::limits::LISTED_ROWS_MAX;
 use quorate_base::resp::Protocol;
-use quorate_cluster::Inbox;
+use quorate_cluster::{Inbox, OpenTransaction, OpenTransactions};
 use quorate_machine::commands::parse_i64;
 
 /// The part of a connection that other tasks can access.
@@ -65,6 +66,8 @@ pub(crate) struct Seen {
     pub at: Instant,
     /// Number of commands queued by `MULTI`, or `None` outside of `MULTI`.
     pub queued: Option<usize>,
+    /// Its transaction, after `BEGIN`.
+    pub begun: Option<SeenTransaction>,
     /// Whether it is blocked in a command such as `BLPOP`.
     pub waits: bool,
     /// Numbers of subscribed channels, patterns and shard channels.
@@ -75,6 +78,27 @@ pub(crate) struct Seen {
     /// `CLIENT NO-EVICT`.
     pub spared: bool,
     pub replica: Option<Following>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct SeenTransaction {
+    pub since: Instant,
+    /// Its time limit. `None`: it has failed.
+    pub until: Option<Instant>,
+    pub keys: usize,
+}
+
+impl SeenTransaction {
+    fn of(self, client: u64) -> OpenTransaction {
+        let (now, millis) = (Instant::now(), |time: Duration| time.as_millis() as u64);
+        let left = self.until.and_then(|until| until.checked_duration_since(now));
+        OpenTransaction {
+            client,
+            age_ms: millis(now - self.since),
+            left_ms: left.map(millis),
+            keys: left.map_or(0, |_| self.keys),
+        }
+    }
 }
 
 impl Seen {
@@ -88,7 +112,7 @@ impl Seen {
             (self.replica.is_some(), 'S'),
             (self.monitors, 'O'),
             (self.is_subscribed(), 'P'),
-            (self.queued.is_some(), 'x'),
+            (self.queued.is_some() || self.begun.is_some(), 'x'),
             (self.waits, 'b'),
             (self.tracks.is_some(), 't'),
             (self.tracks.is_some_and(|(_, broadcast)| broadcast), 'B'),
@@ -215,10 +239,19 @@ impl Client {
         let (lib, version) = (text(&seen.library.0), text(&seen.library.1));
         let commands = self.commands.load(Ordering::Relaxed);
         let (database, user) = (seen.database, text(&seen.account.name));
+        let begun = seen.begun.map_or_else(String::new, |begun| {
+            let open = begun.of(*id);
+            format!(
+                " txn={} txn-age-ms={} txn-keys={}",
+                open.state(),
+                open.age_ms,
+                open.keys
+            )
+        });
         format!(
             "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age} idle={idle} flags={flags} db={database} sub={sub} \
              psub={psub} ssub={ssub} multi={multi} {buffers} cmd={command} user={user} redir={redirect} resp={resp} \
-             lib-name={lib} lib-ver={version} tot-cmds={commands}"
+             lib-name={lib} lib-ver={version} tot-cmds={commands}{begun}"
         )
     }
 }
@@ -249,6 +282,7 @@ impl Clients {
                 command: "NULL",
                 at: now,
                 queued: None,
+                begun: None,
                 waits: false,
                 listens: [0; 3],
                 tracks: None,
@@ -293,6 +327,16 @@ impl Clients {
         let all = self.all.lock();
         let each = all.values().map(|client| client.seen.lock().replica.clone());
         each.flatten().collect()
+    }
+
+    #[must_use]
+    pub(crate) fn open_transactions(&self) -> OpenTransactions {
+        let of = |client: &Arc<Client>| Some(client.seen.lock().begun?.of(client.id));
+        let mut oldest: Vec<OpenTransaction> = self.all.lock().values().filter_map(of).collect();
+        oldest.sort_by_key(|open| std::cmp::Reverse(open.age_ms));
+        let left_out = oldest.len().saturating_sub(LISTED_ROWS_MAX);
+        oldest.truncate(LISTED_ROWS_MAX);
+        OpenTransactions { oldest, left_out }
     }
 
     /// Disconnects clients that have been idle for longer than `timeout`.

@@ -417,6 +417,8 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
     }));
     let asked = Arc::clone(&shared);
     node.tell_traffic_by(Box::new(move |steps| asked.history.newest(steps)));
+    let asked = Arc::clone(&shared);
+    node.list_open_by(Box::new(move || asked.clients.open_transactions()));
     loop {
         tick.tick().await;
         tick.reset_after(until_beat(stats::SAMPLE_EVERY));

@@ -17,6 +17,7 @@ use crate::commands::{cluster, object, scripts};
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use quorate_base::Reply;
+use quorate_base::limits::LARGE_BYTES;
 use quorate_machine::Command;
 use quorate_machine::commands::{self, Spec, with_keys};
 
@@ -142,9 +143,13 @@ impl Session {
         let reply = self.reply_to(request, begun).await;
         self.reply(&reply);
         self.tell_stale();
+        if self.transaction.has_begun() && self.replies.out.unwritten() > LARGE_BYTES {
+            // As after a burst, large replies are sent before further commands run.
+            self.unfinished = Some(Box::default());
+        }
         *now = self.transaction.is_open().then_some(begun);
         self.transaction.is_open()
-            || self.transaction.number().is_some()
+            || self.transaction.number().is_some() && !self.transaction.has_begun()
             || request[0].eq_ignore_ascii_case(b"client")
     }
 
@@ -163,7 +168,7 @@ impl Session {
         {
             return Kind::Joins(joining);
         }
-        if !self.gathers() {
+        if !self.gathers() || self.transaction.has_begun() {
             return Kind::Other;
         }
         let other = || {

@@ -9,7 +9,8 @@
 //! After `MULTI`, a command that fails replies its error, and the others take effect. After `MULTI STRICT`, nothing takes effect then, and
 //! the reply is a single error that names the command.
 //!
-//! A queued `LOCKCHECK` or `XACKCHECK` is a condition for the whole transaction, strict or not: unless it holds, nothing takes effect.
+//! A queued `LOCKCHECK` or `XACKCHECK` is a condition for the whole transaction, strict or not: unless it holds, nothing takes effect. So are
+//! the arguments of `EXEC` (`conditions.rs`).
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -17,7 +18,7 @@ use tokio::time::Instant;
 use super::multi::{Multi, Queued};
 use super::own_commands::Call;
 use super::requests::Session;
-use crate::burst::{Exec, first_key, rolled_back};
+use crate::burst::{Exec, discarded, first_key, rolled_back};
 use crate::connections::tracking_options::ToRemember;
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{Mutant, Reply, mutant};
@@ -33,10 +34,10 @@ type Queue = Vec<(&'static str, Queued)>;
 type Later = Vec<(usize, &'static str, Vec<Bytes>)>;
 
 impl Session {
-    pub(super) async fn exec(&mut self) -> Reply {
+    pub(super) async fn exec(&mut self, args: &[Bytes]) -> Reply {
         let mut turn = self.transaction.take_turn(&self.context, &self.node).await;
         let id = self.transaction.take_number();
-        let Some((mut multi, conditions, refused)) = self.transaction.end() else {
+        let Some((mut multi, mut conditions, refused)) = self.transaction.end() else {
             return Reply::err("ERR EXEC without MULTI");
         };
         if multi.is_over_limit || refused.as_ref().is_some_and(Reply::is_error) {
@@ -47,6 +48,11 @@ impl Session {
         }
         if let Some(reply) = refused.filter(|_| !mutant::is(Mutant::RefusedWatchForgotten)) {
             return reply;
+        }
+        let has_watched = !conditions.is_empty();
+        match self.conditions_of(args) {
+            Ok(given) => conditions.extend(given),
+            Err(reply) => return discarded(&reply),
         }
         let (selected, is_strict) = (multi.database(), multi.strict);
         let audited = std::mem::take(&mut multi.audited);
@@ -63,16 +69,21 @@ impl Session {
             Ok(()) => self.run_queue(&mut multi, request).await,
             Err(reply) => reply,
         };
-        self.transaction.note_exec(reply == Reply::NilArray);
+        self.transaction
+            .note_exec(has_watched && reply == Reply::NilArray);
         if let Some(turn) = turn.filter(|_| matches!(reply, Reply::Array(_))) {
             self.node.key_turns().end_committed(turn);
         }
         for entry in audited {
             entry.log(&reply);
         }
-        // Redis would have run a queued `SELECT`, unless a watched key has changed.
-        let is_undone = reply == Reply::NilArray || is_strict && !self.order.has_failed();
-        self.state.no_database |= selected != self.state.database && !is_undone;
+        // Redis would have run a queued `SELECT`, unless a watched key has changed or a condition has failed.
+        let is_undone = || {
+            reply == Reply::NilArray
+                || reply == discarded(&Reply::wrong_type())
+                || is_strict && !self.order.has_failed()
+        };
+        self.state.no_database |= selected != self.state.database && !is_undone();
         reply
     }
 
@@ -83,6 +94,8 @@ impl Session {
             Ok(checks) => checks,
             Err(refused) => return refused,
         };
+        let compares = request.conditions.iter().any(|one| one.compared_key().is_some());
+        let compared = compares.then(|| request.conditions.clone());
         request
             .conditions
             .extend(checks.iter().filter_map(Command::requires));
@@ -102,6 +115,11 @@ impl Session {
             self.transaction.unwatch();
             // Among others the user, by whom a change of the users decides which connections to close.
             self.show_state();
+        }
+        if let Some(conditions) = compared.filter(|_| answer == Reply::NilArray)
+            && Box::pin(self.compares_wrong_type(conditions)).await
+        {
+            return discarded(&Reply::wrong_type());
         }
         if answer != Reply::NilArray || checks.is_empty() {
             return answer;

@@ -5,25 +5,30 @@
 //!  socket ─▶ bursts ─┬▶ data commands: a burst
 //!                    ├▶ joining: MULTI … EXEC and PUBLISH in a pipeline, into that burst
 //!                    └▶ requests ─┬▶ MULTI: multi ─▶ exec
+//!                                 ├▶ BEGIN: interactive
 //!                                 └▶ the gateway's own commands: handlers
 //! ```
 //!
 //! A resumable connection has the loop of `steps` in place of that of `socket`.
 //!
-//! [`Session`] dispatches. Its parts own their state: `transaction`, `subscriptions`, `tracking`, `replies`, `refused_state` and `leases`.
+//! [`Session`] dispatches. Its parts own their state: `transaction` with `begun`, `subscriptions`, `tracking`, `replies`,
+//! `refused_state` and `leases`.
 
 mod auditing;
 mod backlog;
+mod begun;
 mod blocking;
 mod bookkeeping;
 mod bursts;
 mod client_state;
+mod conditions;
 mod control;
 mod debug;
 mod exec;
 mod gathering;
 mod handlers;
 mod input;
+mod interactive;
 mod joining;
 mod leases;
 mod lending;

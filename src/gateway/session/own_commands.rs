@@ -64,6 +64,7 @@ pub(super) fn quit(session: &mut Session, _: Call<'_>) -> Reply {
 
 pub(super) async fn reset(session: &mut Session, _: Call<'_>) -> Reply {
     session.transaction.discard();
+    session.transaction.roll_back();
     session.transaction.set_number(None);
     session.subscriptions.stop_monitoring();
     session
@@ -107,8 +108,21 @@ pub(super) fn multi(session: &mut Session, call: Call<'_>) -> Reply {
     Reply::ok()
 }
 
-pub(super) async fn exec(session: &mut Session, _: Call<'_>) -> Reply {
-    session.exec().await
+pub(super) async fn exec(session: &mut Session, call: Call<'_>) -> Reply {
+    session.exec(call.args).await
+}
+
+pub(super) fn begin(session: &mut Session, _: Call<'_>) -> Reply {
+    session.begin()
+}
+
+pub(super) async fn commit(session: &mut Session, _: Call<'_>) -> Reply {
+    session.commit().await
+}
+
+pub(super) fn rollback(session: &mut Session, _: Call<'_>) -> Reply {
+    session.transaction.roll_back();
+    Reply::ok()
 }
 
 pub(super) fn discard(session: &mut Session, _: Call<'_>) -> Reply {

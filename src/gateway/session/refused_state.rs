@@ -6,8 +6,9 @@
 //! | `SELECT` of another database | commands on data are refused | `SELECT` |
 //! | `AUTH` or `HELLO … AUTH` as another user | commands on data, and messages, are refused | a login |
 //! | `MULTI` | the same | `EXEC`, `DISCARD`, `MULTI` |
+//! | `BEGIN` | the transaction begins as one that has failed (`begun.rs`) | `ROLLBACK`, `COMMIT` |
 //! | `WATCH` | `EXEC` runs nothing | `EXEC`, `DISCARD`, `UNWATCH` |
-//! | `QUORATE ONCE` | the next command on data, or `EXEC`, is refused if it writes | that command |
+//! | `QUORATE ONCE` | the next command on data, `EXEC` or `COMMIT`, is refused if it writes | that command |
 //!
 //! `RESET` ends all of these. A node that is cut off, or still starts, closes the connection instead (`login.rs`, `server/starting.rs`).
 
@@ -56,14 +57,14 @@ impl RefusedState {
                     self.login = has_failed && state.login.account.name != user;
                 }
             }
-            "multi" => self.multi = has_failed && !transaction.is_open(),
+            "multi" => self.multi = has_failed && transaction.is_outside(),
             "exec" | "discard" if self.multi => {
                 self.multi = false;
                 transaction.set_number(None);
                 transaction.unwatch();
             }
             // Inside `MULTI` it is a mistake of the program, as in Redis.
-            "watch" if !transaction.is_open() && !args.is_empty() => {
+            "watch" if transaction.is_outside() && !args.is_empty() => {
                 if let Reply::Error(why) = reply {
                     let why = format!("EXECABORT Transaction discarded because its WATCH was refused: {why}");
                     transaction.refuse_watch(Reply::err(why));
@@ -93,6 +94,7 @@ impl RefusedState {
         let has_effect = is_about_data || !is_exec && may_write;
         let takes_number = match transaction.multi() {
             Some(_) => is_exec,
+            None if transaction.has_begun() => request[0].eq_ignore_ascii_case(b"commit"),
             None => is_about_data && !request[0].eq_ignore_ascii_case(b"watch"),
         };
         let why = match () {

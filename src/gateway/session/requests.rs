@@ -7,8 +7,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::begun::Begun;
 use super::bookkeeping::Bookkeeper;
 use super::client_state::ClientState;
+use super::interactive::Role;
 use super::leases::Leases;
 use super::multi::{Multi, Queued};
 use super::own_commands::Call;
@@ -172,7 +174,7 @@ impl Session {
         if data.is_none_or(commands::Spec::is_audited) {
             self.audit(request, &reply);
         }
-        if data.is_some() && !self.transaction.is_open() {
+        if data.is_some() && self.transaction.is_outside() {
             // The number belonged to this command, even if the command was refused.
             self.transaction.set_number(None);
         }
@@ -220,6 +222,7 @@ impl Session {
             seen.command = command.unwrap_or(seen.command);
             seen.at = now;
             seen.queued = self.transaction.multi().map(Multi::len);
+            seen.begun = self.transaction.begun().map(Begun::seen);
         });
     }
 
@@ -269,7 +272,11 @@ impl Session {
             (None, Some(own)) => table::check(own, args),
             (None, None) => Err(errors::unknown_command(name, args)),
         };
-        if let Err(reply) = arity.and_then(|()| self.permit(request)) {
+        if let Err(reply) = arity {
+            // For example `ROLLBACK TO SAVEPOINT`, after which the program goes on in its transaction.
+            return self.refuse(own.filter(|own| !ends_begun(own)), reply);
+        }
+        if let Err(reply) = self.permit(request) {
             return self.refuse(own, reply);
         }
         if self.subscriptions.monitors()
@@ -291,8 +298,19 @@ impl Session {
             return self.refuse(own, reply);
         }
         let is_queued = self.transaction.is_open() && own.is_none_or(|own| own.in_multi == InMulti::Queued);
-        if self.order.has_failed() && !is_queued && self.transaction.may_write(request) {
+        let has_own_cause = self.transaction.begun().is_some_and(Begun::has_failed);
+        if self.order.has_failed() && !is_queued && !has_own_cause && self.transaction.may_write(request) {
             return self.refuse(own, burst::after_failure());
+        }
+        if self.transaction.has_begun() {
+            match (data, own.map(|own| (own.name, Role::of(own, request)))) {
+                (Some(spec), _) => return Box::pin(self.run_begun(spec, args)).await,
+                (None, Some((name, Role::Publishes))) => {
+                    return Box::pin(self.publish_begun(name, args)).await;
+                }
+                (None, Some((_, Role::Refused))) => return self.refuse_begun(request),
+                (None, Some((_, Role::Unrelated)) | None) => {}
+            }
         }
         self.run_or_queue(data, own, request).await
     }
@@ -367,15 +385,27 @@ impl Session {
         }
     }
 
-    /// Refuses a request. In `MULTI`, that makes `EXEC` fail.
+    /// Refuses a request. In `MULTI`, that makes `EXEC` fail, and after `BEGIN` the transaction.
     fn refuse(&mut self, own: Option<&GatewayCommand>, reply: Reply) -> Reply {
         self.refused = true;
-        if own.is_some_and(|own| own.name == "exec") {
-            self.transaction.discard();
-            self.transaction.set_number(None);
-            return burst::discarded(&reply);
+        match (own, &reply) {
+            (Some(own), _) if own.name == "exec" && !self.transaction.has_begun() => {
+                self.transaction.discard();
+                self.transaction.set_number(None);
+                return burst::discarded(&reply);
+            }
+            (Some(own), Reply::Error(why)) if own.name == "begin" && self.transaction.is_outside() => {
+                self.transaction.set_begun(Begun::refused(why));
+            }
+            // The client expects no transaction afterwards, and might have no right to end it otherwise.
+            (Some(own), _) if ends_begun(own) => self.transaction.roll_back(),
+            _ => self.transaction.fail_begun(&reply),
         }
         self.transaction.spoil();
         reply
     }
+}
+
+fn ends_begun(own: &GatewayCommand) -> bool {
+    matches!(own.name, "commit" | "rollback")
 }

@@ -1,10 +1,11 @@
-//! What a connection has prepared for its next `EXEC` or write: the queue of `MULTI`, the versions of watched keys, and the client's
-//! number.
+//! What a connection has prepared for its next `EXEC` or write: the queue of `MULTI`, the versions of watched keys, the client's
+//! number, and the transaction after `BEGIN`.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use super::begun::Begun;
 use super::multi::Multi;
 use super::numbered;
 use crate::catalogue::table;
@@ -40,6 +41,8 @@ impl Watched {
 #[derive(Default)]
 pub(super) struct Transaction {
     multi: Option<Multi>,
+    /// Never together with `multi`, since each refuses the other.
+    begun: Option<Box<Begun>>,
     watched: Watched,
     watching: Watching,
     /// The reply to the next `EXEC`, since a `WATCH` has failed.
@@ -64,6 +67,52 @@ impl Transaction {
 
     pub(super) fn begin(&mut self, multi: Multi) {
         self.multi = Some(multi);
+    }
+
+    pub(super) fn begun(&self) -> Option<&Begun> {
+        self.begun.as_deref()
+    }
+
+    pub(super) fn begun_mut(&mut self) -> Option<&mut Begun> {
+        self.begun.as_deref_mut()
+    }
+
+    /// Whether the connection is between `BEGIN` and `COMMIT`.
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.is_some()
+    }
+
+    /// Whether the connection is in neither kind of transaction.
+    pub(super) fn is_outside(&self) -> bool {
+        !self.is_open() && !self.has_begun()
+    }
+
+    pub(super) fn set_begun(&mut self, begun: Begun) {
+        self.begun = Some(Box::new(begun));
+    }
+
+    pub(super) fn take_begun(&mut self) -> Option<Box<Begun>> {
+        self.begun.take()
+    }
+
+    /// Makes the transaction after `BEGIN` fail with this error, if there is one.
+    pub(super) fn fail_begun(&mut self, error: &Reply) {
+        if let (Some(begun), Reply::Error(why)) = (&mut self.begun, error) {
+            begun.fail(why);
+            self.watching.abandon();
+        }
+    }
+
+    /// `ROLLBACK`.
+    pub(super) fn roll_back(&mut self) {
+        if self.begun.take().is_some() {
+            self.watching.abandon();
+            self.number = None;
+        }
+    }
+
+    pub(super) fn watching(&mut self) -> &mut Watching {
+        &mut self.watching
     }
 
     /// Makes `EXEC` fail, if the transaction is open.
@@ -91,7 +140,7 @@ impl Transaction {
 
     /// Ends the connection's turn before a write outside its transaction, which might wait for that very turn.
     pub(super) fn give_way_to(&mut self, request: &[Bytes]) {
-        if self.watching.has_turn() && !self.is_open() && self.may_write(request) {
+        if self.watching.has_turn() && self.is_outside() && self.may_write(request) {
             self.watching.give_way();
         }
     }
@@ -127,6 +176,7 @@ impl Transaction {
         match (commands::find(name), table::find(name).map(|own| own.name)) {
             (Some(spec), _) => spec.may_write(),
             (None, Some("exec")) => self.multi.as_ref().is_some_and(Multi::may_write),
+            (None, Some("commit")) => self.begun().is_some_and(Begun::has_effects),
             (None, Some(_)) => table::effect(request).is_write(),
             (None, None) => false,
         }
@@ -188,7 +238,9 @@ impl Transaction {
 
     pub(super) fn unwatch(&mut self) {
         self.watched = Watched::default();
-        self.watching.abandon();
+        if !self.has_begun() {
+            self.watching.abandon();
+        }
         self.refused_watch = None;
     }
 }

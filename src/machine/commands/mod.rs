@@ -79,7 +79,7 @@ pub(crate) use streams::added_up_to;
 pub use streams::{Append, FeedCommand, has_block_option, message_id};
 pub use strings::hll::hll_registers;
 pub use strings::{SetCommand, SetCondition, SetReply};
-pub use table::keys::{Begin, Find, KeySpec, Keys, key_at, keys_from};
+pub use table::keys::{Begin, Find, KeySpec, Keys, key_at, keys_anywhere, keys_from};
 pub use table::spec::{AS_REDIS, Across, Category, Join, Memory, Role, Spec, Subcommand, Tag};
 pub use table::{
     COMMANDS, Where, check_arity, find, key_places, parse, parse_in, parse_plain, parse_plain_in, place,

@@ -8,7 +8,8 @@ use super::Command;
 use crate::overlay::Overlay;
 use quorate_base::{Millis, Reply};
 
-/// Commands to repeat. They cause no keyspace events, since their gateway has collected those.
+/// Commands to repeat. They cause no keyspace events, since their gateway has collected those. One that has run later than the others, as
+/// between `BEGIN` and `COMMIT`, is in a `Redo` of its own among them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Redo {
     /// All keys that the commands use. They have the same slot.

@@ -12,7 +12,7 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::commands::Delivery;
+use crate::commands::{Delivery, SetCondition};
 use crate::request::Placed;
 use crate::{Condition, Rank, RequestOption, Segment, Terms, Yield};
 use quorate_base::{Micros, Millis, encoded_as};
@@ -40,6 +40,7 @@ enum Clause<'a> {
     Watch,
     Renewed,
     Entries(Cow<'a, Bytes>, u64),
+    Value(Cow<'a, Bytes>, Cow<'a, SetCondition>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,6 +86,7 @@ impl<'a> From<&'a Condition> for Clause<'a> {
             Condition::At(time) => Clause::At(*time),
             Condition::Digest { key, digest } => Clause::Digest(Cow::Borrowed(key), *digest),
             Condition::Entries { key, digest } => Clause::Entries(Cow::Borrowed(key), *digest),
+            Condition::Value { key, wanted } => Clause::Value(Cow::Borrowed(key), Cow::Borrowed(wanted)),
         }
     }
 }
@@ -134,6 +136,10 @@ impl From<Clause<'_>> for Term {
             Clause::Entries(key, digest) => Term::Condition(Condition::Entries {
                 key: key.into_owned(),
                 digest,
+            }),
+            Clause::Value(key, wanted) => Term::Condition(Condition::Value {
+                key: key.into_owned(),
+                wanted: wanted.into_owned(),
             }),
             Clause::ScriptTime(time) => Term::Option(RequestOption::ScriptTime(time)),
             Clause::RepliesWithin(most) => Term::Option(RequestOption::RepliesWithin(most)),

@@ -172,11 +172,14 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
         docs: "complexity O(1)\n\
             arguments strict,pure-token,=STRICT,?",
     }
-    "exec" "Executes all commands in a transaction." {
+    "exec" "Executes all commands in a transaction, if its conditions hold: IFEQ, IFNE, NX, XX." {
         handler: awaited(exec),
         group: "transactions", in_multi: AtOnce, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
-        arity: 1, flags: [NoScript, Loading, Stale, SkipSlowlog], acl: [Slow, Transaction], keys: &[],
-        effect: Ordinary, cut_off: Refuses, listed: Since("1.2.0"), tags: &[], docs: AS_REDIS,
+        arity: -1, flags: [NoScript, Loading, Stale, SkipSlowlog, NoMandatoryKeys], acl: [Slow, Transaction],
+        keys: &[keys_anywhere("RO access")],
+        effect: Ordinary, cut_off: Refuses, listed: Since("1.2.0"), tags: &[HasConditions],
+        docs: "arguments condition,oneof,?,*(ifeq,block,=IFEQ(key,key,#0 value,string) ifne,block,=IFNE(key,key,#0 value,string) \
+            nx,key,=NX,#0 xx,key,=XX,#0)",
     }
     "discard" "Discards a transaction." {
         handler: now(discard),
@@ -195,6 +198,24 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
         group: "transactions", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
         arity: 1, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[],
         effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.2.0"), tags: &[], docs: AS_REDIS,
+    }
+    "begin" "Starts a transaction whose commands are answered at once, and see its own writes." {
+        handler: now(begin),
+        group: "transactions", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, NoMulti], acl: [Fast, Transaction], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("quorate-0.4.0"), tags: &[Unlimited], docs: "complexity O(1)",
+    }
+    "commit" "Commits the transaction that BEGIN has started, unless what it has read has changed." {
+        handler: awaited(commit),
+        group: "transactions", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, NoMulti], acl: [Slow, Transaction], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Since("quorate-0.4.0"), tags: &[], docs: "complexity O(N) for N keys and writes",
+    }
+    "rollback" "Ends the transaction that BEGIN has started, without any effect." {
+        handler: now(rollback),
+        group: "transactions", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
+        arity: 1, flags: [NoScript, Loading, Stale, NoMulti, AllowBusy], acl: [Fast, Transaction], keys: &[],
+        effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("quorate-0.4.0"), tags: &[Unlimited], docs: "complexity O(1)",
     }
     "config" "GET, SET, REWRITE, RESETSTAT: settings, which the cluster stores for all nodes." {
         handler: server(config),

@@ -158,6 +158,8 @@ pub enum Tag {
     UsesDatabaseWith(&'static [&'static str]),
     /// The arguments after its key are the options of a feed, which gets the changes of other keys.
     CreatesFeed,
+    /// Its arguments are conditions, which read their keys.
+    HasConditions,
     /// Sets no state, so its connection stays open if a starting node has refused it.
     Probe,
     /// The audit log has it, although its [`Effect`] is ordinary.

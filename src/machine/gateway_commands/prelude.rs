@@ -4,7 +4,7 @@ pub(super) use super::{
     CutOff::*, Effect::*, Flag, GatewayCommand, InMulti::*, InScripts::*, Listed::*, Subcommands::*, Tag::*,
     Usage,
 };
-pub(super) use crate::commands::{AS_REDIS, Category, key_at, keys_from};
+pub(super) use crate::commands::{AS_REDIS, Category, key_at, keys_anywhere, keys_from};
 
 macro_rules! usage {
     ($name:literal arity: $arity:expr, flags: [$($flag:ident),*], acl: [$($category:ident),*], $($field:ident: $value:expr,)*) => {

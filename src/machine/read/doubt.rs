@@ -10,7 +10,8 @@ use crate::{Condition, Machine};
 
 impl Condition {
     /// The version of the write that the client has seen. 0 if the condition doesn't tell.
-    fn seen(&self) -> u64 {
+    #[must_use]
+    pub fn seen(&self) -> u64 {
         match self {
             Condition::Key { version, .. } => *version,
             Condition::Absent { expired, removed, .. } => *expired.max(removed),
@@ -27,10 +28,14 @@ impl Machine {
         let shard = self.as_shard().filter(|_| !self.is_unloaded())?;
         let (key, seen) = (condition.key()?, condition.seen());
         let writer = shard.owner(key).filter(|it| it.writes.keys.contains_key(key));
-        Some(match writer {
+        Some(match (writer, condition) {
+            (Some(intent), Condition::Value { wanted, .. }) => {
+                let written = intent.writes.keys.get(key)?.as_ref();
+                wanted.holds(written.map(|(value, _)| value.view())) != Ok(true)
+            }
             // Its writes get the version of its prepare, or a later one.
-            Some(intent) => intent.at + shard.slots().ahead > seen,
-            None => shard.last_write() >= seen && !shard.hold(slice::from_ref(condition)),
+            (Some(intent), _) => intent.at + shard.slots().ahead > seen,
+            (None, _) => shard.last_write() >= seen && !shard.hold(slice::from_ref(condition)),
         })
     }
 }

@@ -2,8 +2,6 @@
 //! show an older state than an earlier one. That can't be if the keys have not changed since before the reads were sent: then all replies
 //! were right at that moment. So a shard tells how many of its reads are like that (`gateway/burst/shards.rs`).
 
-use bytes::Bytes;
-
 use super::Seen;
 use crate::shard::{Shard, replies};
 use crate::{Command, Touches};
@@ -44,17 +42,22 @@ impl Shard {
         if self.last_write() <= since && !self.keyspace().has_expired(now) {
             return commands.len();
         }
-        let is_unchanged = |key: &Bytes| match self.keyspace().get_versioned(key) {
+        let unchanged = commands.iter().take_while(|command| match command.touches() {
+            Touches::Keys(keys) => keys.into_iter().all(|key| self.is_unchanged(key, since, now)),
+            Touches::Everything | Touches::Shard(_) => false,
+        });
+        unchanged.count()
+    }
+
+    /// Whether this replica knows of no write of the key after the version `since`, and nothing of it has expired.
+    #[must_use]
+    pub fn is_unchanged(&self, key: &[u8], since: u64, now: Millis) -> bool {
+        match self.keyspace().get_versioned(key) {
             Some((object, version)) => {
                 let has_expired_fields = object.value().next_expiry().is_some_and(|at| at <= now);
                 version <= since && !object.expired(now) && !has_expired_fields
             }
             None => self.last_removal(key) <= since,
-        };
-        let unchanged = commands.iter().take_while(|command| match command.touches() {
-            Touches::Keys(keys) => keys.into_iter().all(is_unchanged),
-            Touches::Everything | Touches::Shard(_) => false,
-        });
-        unchanged.count()
+        }
     }
 }

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
+use crate::commands::SetCondition;
 use crate::values::ValueRef;
 use quorate_base::Millis;
 
-/// A condition for a request: that data has not changed since it was read, or that a lock or an entry of a stream is still held.
+/// A condition for a request: that data has not changed since it was read, that it is as a client expects, or that a lock or an entry of a
+/// stream is still held.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Condition {
     /// The key has this version. 0: it is absent.
@@ -40,6 +42,8 @@ pub enum Condition {
     /// The key is a stream whose entries and expiry have this digest. A `WATCH` of a stream with groups has it: each read and
     /// acknowledgement of a consumer changes the key's version, but Redis doesn't count them as writes.
     Entries { key: Bytes, digest: u64 },
+    /// The key is as a client has asked for in its `EXEC`. A comparison with another type than a string doesn't hold.
+    Value { key: Bytes, wanted: SetCondition },
 }
 
 impl Condition {
@@ -58,6 +62,7 @@ impl Condition {
                 delivery: Some(delivery),
                 ..
             } => delivery.weight(),
+            Condition::Value { wanted, .. } => wanted.operand().map_or(0, Bytes::len),
             _ => 0,
         };
         32 + self.key().map_or(0, Bytes::len) + more
@@ -72,8 +77,18 @@ impl Condition {
             | Condition::Held { key, .. }
             | Condition::Digest { key, .. }
             | Condition::Entries { key, .. }
+            | Condition::Value { key, .. }
             | Condition::Pending { key, .. } => Some(key),
             Condition::Whole { .. } | Condition::Given(_) | Condition::At(_) => None,
+        }
+    }
+
+    /// The key of a condition that compares it with a string.
+    #[must_use]
+    pub fn compared_key(&self) -> Option<&Bytes> {
+        match self {
+            Condition::Value { key, wanted } => wanted.operand().and(Some(key)),
+            _ => None,
         }
     }
 

@@ -68,6 +68,7 @@ impl SlotState {
                 | Condition::Held { key, .. }
                 | Condition::Digest { key, .. }
                 | Condition::Entries { key, .. }
+                | Condition::Value { key, .. }
                 | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,

@@ -4,6 +4,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod figures;
 mod halted;
 pub(crate) mod measured;
+mod open;
 pub(crate) mod readiness;
 pub(crate) mod safety;
 mod sick;
@@ -23,6 +24,7 @@ pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{
     conflicts, log_figures, moves, outcomes, replica_figures, retries, sent_home, take_longest,
 };
+pub use self::open::open_transactions;
 pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
 pub use self::safety::not_safe;
 pub use self::sick::FindingStatus;

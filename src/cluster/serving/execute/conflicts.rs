@@ -119,6 +119,12 @@ impl Conflicts {
             .note(keys.iter().map(|(key, _)| &key[..]), true, Instant::now());
     }
 
+    /// Counts an interactive transaction that has found, before its commit, that this key has changed.
+    pub(crate) fn note_outdated(&self, key: &[u8]) {
+        self.watches.add(1);
+        self.keys.lock().note([key].into_iter(), true, Instant::now());
+    }
+
     /// Counts `jobs` reruns, and one conflict for each of the `changed` keys that have caused them.
     pub(crate) fn note_reruns(&self, jobs: usize, changed: &[Bytes]) {
         self.reruns.add(jobs as u64);
@@ -131,7 +137,7 @@ impl Conflicts {
     ///
     /// | name | meaning |
     /// |---|---|
-    /// | `watch` | an `EXEC` of this node's clients has had no effect, because a watched key had changed or a check has failed |
+    /// | `watch` | a transaction of this node's clients has had no effect, because a key had changed or a condition has failed |
     /// | `rerun` | a script or another computed job has run again here, because what it had read had changed |
     #[must_use]
     pub fn counts(&self) -> [(&'static str, u64); 2] {

@@ -6,6 +6,7 @@
 //!
 //! | where | components | job |
 //! |---|---|---|
+//! | `interactive/` | `DraftReads`, `Drafts` | run the commands between `BEGIN` and `COMMIT` |
 //! | here | `Executor`, `Guests` | drive the requests of this node's clients, and those that other gateways have forwarded |
 //! | `batches/` | `GroupTurns`, `Reservations`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
 //! | `computed/` | `Functions`, `Fetcher`, `Surroundings`, `Runner` | run jobs at the gateway |
@@ -19,6 +20,7 @@ pub(crate) mod conflicts;
 pub(crate) mod context;
 mod driver;
 pub(crate) mod guests;
+pub(crate) mod interactive;
 pub(crate) mod planner;
 pub(crate) mod shards;
 pub(crate) mod situation;

@@ -8,7 +8,7 @@ use super::planner::Planner;
 use crate::rpc::known_users::KnownUsers;
 use crate::serving::blocking::contention::Contention;
 use crate::settings::Settings;
-use quorate_machine::{Command, Rules};
+use quorate_machine::{Command, RequestOption, Rules, Terms};
 use quorate_txn::{Execution, Optimistic, Plan, Situation};
 
 pub(crate) struct LiveSituation {
@@ -46,6 +46,9 @@ impl Situation for LiveSituation {
             return None;
         }
         let mut plan = self.planner.plan_for(&request.commands, &request.conditions)?;
+        if let Some(time) = request.script_time {
+            plan.add_options(&Terms::from(RequestOption::ScriptTime(time)).options);
+        }
         if let Some(shards) = &request.shards {
             plan.keep_to(shards);
         }

@@ -84,9 +84,12 @@ impl Drop for Turn {
     }
 }
 
-/// Whether `WATCH` has set this condition, and not a check such as `LOCKCHECK`.
+/// Whether `WATCH` or a read after `BEGIN` has set this condition. The others, such as `LOCKCHECK` and `IFEQ`, come with no turn.
 pub(super) fn is_of_watch(condition: &Condition) -> bool {
-    !matches!(condition, Condition::Held { .. } | Condition::Pending { .. })
+    !matches!(
+        condition,
+        Condition::Held { .. } | Condition::Pending { .. } | Condition::Value { .. }
+    )
 }
 
 fn named_by(command: &Command) -> impl Iterator<Item = &Bytes> {

@@ -11,8 +11,12 @@
 //! | has waited in vain | its `EXEC` lets the holder commit first | a long queue would make all its holders fail |
 //!
 //! A further `WATCH` doesn't wait, since two clients could then wait for each other.
+//!
+//! After `BEGIN`, reads take the place of `WATCH`, and they name their keys one after another. For a further disputed key, the transaction
+//! gives up its turn, and asks for one on all its keys, at the place that it had. So nobody waits while holding a turn. Others may commit in
+//! between, but a retry asks for the keys of the lost tries at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -52,6 +56,8 @@ struct State {
     losses: u8,
     /// Since its first loss in a row: the last version of each watched key, and whether that differs from the one before.
     versions: BTreeMap<u64, (Condition, bool)>,
+    /// The keys of the interactive transactions that it has lost in a row.
+    lost_on: BTreeSet<Bytes>,
     /// Since when it has asked in vain. It keeps that place, so it gets to the front of a queue of any length.
     since: Option<Instant>,
     pause: Duration,
@@ -61,6 +67,8 @@ struct State {
 /// From a `WATCH` of disputed keys to its end.
 struct Try {
     keys: Disputed,
+    /// Its place in the queues.
+    since: Option<Instant>,
     /// When its wait has ended, or when it was abandoned.
     at: Instant,
     limit: Duration,
@@ -149,12 +157,7 @@ impl State {
 impl Watching {
     /// To be called before a `WATCH` reads the versions of these keys. The turn goes to [`Watching::keep`] after that.
     pub async fn wait(&mut self, turns: &KeyTurns, context: &Context, keys: &[Bytes]) -> Option<Turn> {
-        if let Some(state) = &self.0
-            && state.losses >= LOSSES
-            && !state.is_paused()
-        {
-            turns.dispute(state.losing_on(keys));
-        }
+        self.dispute_if_losing(turns, keys);
         if !turns.are_needed() {
             return None;
         }
@@ -169,13 +172,14 @@ impl Watching {
             && !state.is_paused()
             && state.unused < UNUSED_MAX
             && (state.is_quick || !turns.keep_running_out(&keys));
-        if asks {
-            let since = *state.since.get_or_insert_with(Instant::now);
+        let since = asks.then(|| *state.since.get_or_insert_with(Instant::now));
+        if let Some(since) = since {
             turn = Box::pin(turns.take(context, keys.clone(), since)).await;
             state.since.take_if(|_| turn.is_some());
         }
         state.current = Some(Try {
             keys,
+            since,
             at: Instant::now(),
             limit: turns.limit(),
             held: None,
@@ -183,6 +187,61 @@ impl Watching {
             has_waited_in_vain: asks && turn.is_none(),
         });
         turn
+    }
+
+    fn dispute_if_losing(&self, turns: &KeyTurns, keys: &[Bytes]) {
+        if let Some(state) = &self.0
+            && state.losses >= LOSSES
+            && !state.is_paused()
+        {
+            turns.dispute(state.losing_on(keys));
+        }
+    }
+
+    /// As [`Watching::wait`], before an interactive transaction reads `new` keys in addition to its `earlier` ones.
+    pub(super) async fn widen<'a>(
+        &mut self,
+        turns: &KeyTurns,
+        context: &Context,
+        new: &'a [Bytes],
+        earlier: impl ExactSizeIterator<Item = &'a Bytes>,
+    ) -> Option<Turn> {
+        self.dispute_if_losing(turns, new);
+        if !turns.are_needed() {
+            return None;
+        }
+        let disputed = turns.disputed(new.iter());
+        let current = self.0.as_ref().and_then(|state| state.current.as_ref());
+        let is_covered =
+            |key: &u64| current.is_some_and(|it| it.keys.values().any(|keys| keys.contains(key)));
+        if disputed.values().flatten().all(is_covered)
+            || current.is_some() && (earlier.len() >= KEYS_MAX || mutant::is(Mutant::TurnsNeverWiden))
+        {
+            return None;
+        }
+        let state = self.0.get_or_insert_default();
+        if state.current.is_some() {
+            // Without a turn, it goes on as it is: it has waited long enough, or is too slow.
+            drop(state.take_turn()?);
+            state.since = state.current.take().and_then(|narrow| narrow.since);
+        }
+        let is_retry =
+            new.iter().any(|key| state.lost_on.contains(key)) && !mutant::is(Mutant::TurnsNeverWiden);
+        let mut all: Vec<Bytes> = earlier.chain(new).cloned().collect();
+        all.extend(state.lost_on.iter().filter(|_| is_retry).cloned());
+        self.wait(turns, context, &all).await
+    }
+
+    /// To be called when an interactive transaction on these keys has had a conflict.
+    pub(super) fn note_lost<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
+        self.abandon();
+        self.note_exec(true);
+        let lost_on = &mut self.0.get_or_insert_default().lost_on;
+        if lost_on.len() >= KEYS_MAX {
+            lost_on.clear();
+        }
+        // Copied, because slices would keep the buffers of their requests.
+        lost_on.extend(keys.take(KEYS_MAX).map(|key| Bytes::copy_from_slice(key)));
     }
 
     /// To be called with the versions that a `WATCH` has read. Keeps its turn until the try ends, or for the limit.
@@ -221,6 +280,7 @@ impl Watching {
         } else if let Some(state) = &mut self.0 {
             (state.losses, state.since) = (0, None);
             state.versions.clear();
+            state.lost_on.clear();
         }
     }
 

@@ -221,6 +221,14 @@ impl Tracking {
         self.inner.state.lock().table.tell(id, Invalidation::All);
     }
 
+    /// Tells a client to invalidate these keys.
+    pub fn distrust_keys(&self, id: u64, keys: Vec<Bytes>) {
+        let mut state = self.inner.state.lock();
+        for key in keys {
+            state.table.tell(id, Invalidation::Key(key));
+        }
+    }
+
     /// The numbers of tracking clients and of tracked keys.
     #[must_use]
     pub fn counts(&self) -> (usize, usize) {

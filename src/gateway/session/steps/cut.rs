@@ -35,18 +35,40 @@ fn joins(request: &[Bytes]) -> bool {
     commands::find(&request[0]).map_or_else(|| writes(request), |spec| spec.sharing() == Sharing::Always)
 }
 
+/// A client that kills itself leaves the requests behind unanswered, and would repeat the step at each node.
+fn kills(request: &[Bytes]) -> bool {
+    is(request, "client") && request.len() > 1 && is(&request[1..], "kill")
+}
+
+/// The next step after `BEGIN`. Nothing but `COMMIT` has an effect there. Nodes of earlier releases never see this state, since `BEGIN`
+/// needs a final upgrade.
+fn after_begin(requests: &[Vec<Bytes>]) -> (Kind, usize) {
+    let needs_step = |request: &&Vec<Bytes>| {
+        kills(request)
+            || ["commit", "rollback", "reset"]
+                .iter()
+                .any(|name| is(request, name))
+    };
+    match requests
+        .iter()
+        .take(REQUESTS_MAX)
+        .take_while(|request| !needs_step(request))
+        .count()
+    {
+        0 if is(&requests[0], "commit") => (Kind::Once, 1),
+        count => (Kind::Repeatable, count.max(1)),
+    }
+}
+
 /// The kind of the step that a request needs for itself, if it needs one.
 fn alone(request: &[Bytes]) -> Option<Kind> {
     match commands::find(&request[0]) {
         Some(spec) => (spec.may_write() || spec.waiting().is_some()).then_some(Kind::Burst),
         None if writes(request) => Some(Kind::Burst),
         None if table::effect(request) == Effect::ChangesFeeds => Some(Kind::Once),
-        // A client that kills itself leaves the requests behind unanswered, and would repeat the step at each node.
-        None if is(request, "client") && request.len() > 1 && is(&request[1..], "kill") => {
-            Some(Kind::Repeatable)
-        }
-        // The first two change the session before earlier reads have run, which may be left to the next step.
-        None => ["select", "multi", "quorate"]
+        None if kills(request) => Some(Kind::Repeatable),
+        // The first three change the session before earlier reads have run, which may be left to the next step.
+        None => ["select", "multi", "begin", "quorate"]
             .iter()
             .any(|name| is(request, name))
             .then_some(Kind::Repeatable),
@@ -92,6 +114,9 @@ pub(super) fn cut(requests: &[Vec<Bytes>], state: &State) -> (Kind, usize) {
     let Some(first) = requests.first() else {
         return (Kind::Repeatable, 0);
     };
+    if state.has_begun {
+        return after_begin(requests);
+    }
     if state.queued == 0
         && state.apart == 0
         && let count @ 1.. = shared(requests, state)
@@ -139,6 +164,7 @@ mod tests {
             ("MULTI STRICT; INCR a; EXEC; INCR a", (Once, 3)),
             ("MULTI; INCR a; DISCARD; INCR a", (Repeatable, 3)),
             ("MULTI; INCR a", (Repeatable, 2)),
+            ("BEGIN; INCR a; COMMIT", (Repeatable, 1)),
         ] {
             assert_eq!(cut_of(text, &State::default()), expected, "{text}");
         }
@@ -147,5 +173,12 @@ mod tests {
             ..State::default()
         };
         assert_eq!(cut_of("MULTI; INCR a; EXEC; INCR a", &watching), (Once, 3));
+        let begun = State {
+            has_begun: true,
+            ..State::default()
+        };
+        assert_eq!(cut_of("INCR a; GET b; COMMIT", &begun), (Repeatable, 2));
+        assert_eq!(cut_of("COMMIT; INCR a", &begun), (Once, 1));
+        assert_eq!(cut_of("ROLLBACK; INCR a", &begun), (Repeatable, 1));
     }
 }

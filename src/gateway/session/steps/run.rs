@@ -146,11 +146,14 @@ impl Session {
         Ok(())
     }
 
-    /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` is among them.
+    /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` or `COMMIT` is among them.
     fn refuse_step(&mut self, steps: &mut Steps, error: &Error, count: usize) -> Ending {
         let requests = &steps.unconsumed.requests()[steps.state.queued..][..count];
         if requests.iter().any(|request| is(request, "exec")) {
             self.transaction.discard();
+        }
+        if requests.iter().any(|request| is(request, "commit")) {
+            self.transaction.roll_back();
         }
         self.order.fail(None);
         let reply = Reply::err(error.to_string());

@@ -5,11 +5,13 @@
 
 use bytes::{Bytes, BytesMut};
 
+use crate::session::begun::Begun;
 use crate::session::requests::Session;
 use quorate_base::resp::{Protocol, RequestReader, header};
 use quorate_base::{Mutant, mutant};
 
 #[derive(Clone, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct State {
     /// So many unconsumed requests are answered already. They are an open transaction.
     pub queued: usize,
@@ -26,6 +28,8 @@ pub(super) struct State {
     pub has_failed: bool,
     /// The ids that replace those of a blocked `XREAD`, with spaces between them. At the next node, `$` would mean a later entry.
     pub read_ids: Bytes,
+    /// Whether the connection is between `BEGIN` and `COMMIT`.
+    pub has_begun: bool,
     pub setters: Vec<Vec<Bytes>>,
 }
 
@@ -58,6 +62,7 @@ impl State {
         ];
         let mut numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
         numbers.push(self.read_ids.clone());
+        numbers.extend(self.has_begun.then(|| "1".into()));
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(&self.setters) {
             header(&mut out, '*', request.len());
@@ -91,6 +96,7 @@ impl State {
             is_bound: number(5)? == 1,
             has_failed: number(6)? == 1,
             read_ids: numbers.get(7)?.clone(),
+            has_begun: number(8) == Some(1),
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }
@@ -132,6 +138,7 @@ impl Session {
         state.aborts = 0;
         state.read_ids = Bytes::new();
         state.muted = self.replies.muted();
+        state.has_begun = self.transaction.has_begun();
         state.watches = self.transaction.has_watched();
         state.is_bound = !self.gathers()
             || self.subscriptions.has_any()
@@ -197,6 +204,10 @@ impl Session {
         self.state.no_database = false;
         if state.watches && !self.transaction.has_watched() && !mutant::is(Mutant::LostWatchForgotten) {
             self.transaction.lose_watch();
+        }
+        self.transaction.roll_back();
+        if state.has_begun && !mutant::is(Mutant::LostBeginForgotten) {
+            self.transaction.set_begun(Begun::lost());
         }
         if self.tracker.on().is_some() {
             self.node.tracking().distrust(self.state.id);

@@ -66,7 +66,7 @@ impl SetCondition {
     }
 
     /// Whether the condition holds for what the key has now. An absent key differs from every value.
-    pub(super) fn holds(&self, old: Option<ValueRef<'_>>) -> Result<bool, Reply> {
+    pub(crate) fn holds(&self, old: Option<ValueRef<'_>>) -> Result<bool, Reply> {
         use SetCondition as C;
         let Some(value) = old else {
             return Ok(matches!(
@@ -86,7 +86,7 @@ impl SetCondition {
     }
 
     /// The value or digest that is compared.
-    pub(in crate::commands) fn operand(&self) -> Option<&Bytes> {
+    pub(crate) fn operand(&self) -> Option<&Bytes> {
         use SetCondition as C;
         match self {
             C::Always | C::IfAbsent | C::IfPresent => None,

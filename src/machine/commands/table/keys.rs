@@ -67,6 +67,16 @@ pub const fn keys_from(index: i64, last: i64, step: i64, flags: &'static str) ->
     }
 }
 
+/// Keys whose positions no spec can describe.
+#[must_use]
+pub const fn keys_anywhere(flags: &'static str) -> KeySpec {
+    KeySpec {
+        flags,
+        begin: Begin::Unknown,
+        find: Find::Unknown,
+    }
+}
+
 /// A count, and as many keys.
 pub(crate) const fn numkeys_at(index: i64, step: i64, flags: &'static str) -> KeySpec {
     KeySpec {

@@ -38,7 +38,6 @@ use crate::serving::jobs::Scheduled;
 use crate::serving::memory::Memory;
 use crate::serving::pubsub::PubSub;
 use crate::serving::tracking::{self, Authors};
-use crate::settings::Settings;
 use quorate_base::limits::TIMED_EARLY_MS;
 use quorate_base::{Error, Millis, Reply, Result, RetryReason};
 use quorate_machine::{Condition, Mode};
@@ -62,7 +61,6 @@ fn yields(job: &Job) -> bool {
 
 pub(crate) struct Attempts {
     pub router: Router,
-    pub settings: Settings,
     pub memory: Memory,
     pub pubsub: PubSub,
     pub contention: Arc<Contention>,
@@ -268,12 +266,7 @@ impl Attempts {
             }
             Done::Left(Left::Memory(None)) if job.is_alone => Tried::Failed(Error::OutOfMemory),
             Done::Left(_) => Tried::Unfinished,
-            Done::Killed => {
-                let ms = self.settings.script_time_limit().as_millis();
-                failed(&format!(
-                    "a script was killed, or took more than {ms} ms (lua-time-limit)"
-                ))
-            }
+            Done::Killed => Tried::Failed(self.runner.killed()),
         }
     }
 

@@ -3,6 +3,7 @@
 //! Values from a replica on this node are shared, not copied. So if another node leads the shard, only small
 //! values may come from there; for large ones, the gateway waits until its own replica has caught up.
 
+use std::collections::BTreeMap;
 use std::iter::Zip;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -161,6 +162,26 @@ impl Fetcher {
             fetched.extend(keys.into_iter().zip(seen?));
         }
         Ok(())
+    }
+
+    /// The values of `keys`, each by a linearizable read. Together they need not be of one moment.
+    ///
+    /// # Errors
+    /// As for [`Fetcher::fetch`].
+    pub(crate) async fn fetch_current(
+        &self,
+        context: &Context,
+        keys: &[Bytes],
+        deadline: Instant,
+    ) -> Result<ByKey> {
+        let (ring, mut by_shard) = (self.planner.ring(), BTreeMap::<u16, Vec<Bytes>>::new());
+        for key in keys {
+            by_shard.entry(ring.shard_of(key)).or_default().push(key.clone());
+        }
+        let mut fetched = ByKey::default();
+        self.fetch_rest(context, Vec::from_iter(by_shard), deadline, &mut fetched)
+            .await?;
+        Ok(fetched)
     }
 
     /// Whether others write any of these keys so often that a follower's values are too old.

@@ -23,14 +23,14 @@ use crate::serving::jobs::Scheduled;
 use crate::serving::profiles::{ScriptProfile, ScriptProfiles};
 use crate::serving::scripts::{Scripts, run_within};
 use quorate_base::bounds::RECENT_KEYS_MAX;
-use quorate_base::{Error, Events, Millis, Result};
+use quorate_base::{Error, Events, Micros, Millis, Result};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::{
     ChannelMessage, Command, Condition, Libraries, Peaks, Publication, RequestOption, Room, Rules, Terms,
 };
 use quorate_script::{Budget, Left, Random, RunContext};
-use quorate_txn::{Scratch, Transaction, Used};
+use quorate_txn::{Changes, Scratch, Transaction, Used};
 
 /// Lua instructions of one transaction in a batch. They take some milliseconds. One that needs more runs alone.
 const INSTRUCTIONS_MAX: u64 = 1_000_000;
@@ -126,6 +126,8 @@ pub(crate) struct Results {
     pub next_expiry: Option<Millis>,
     /// See [`Values::is_outdated`].
     pub is_outdated: bool,
+    /// For values that were [given](Values::given), in place of the commit: what the run has done, and the time that its script has seen.
+    pub uncommitted: Option<Box<(Changes, Option<Micros>)>>,
 }
 
 /// Where a run is.
@@ -213,7 +215,10 @@ impl Run {
         let _slot = scripts.slot().await;
         let (began, limit) = (Instant::now(), self.time_limit);
         // The conditions of a timed run hold only at its time.
-        let (read, validates) = (Arc::clone(&values.read), !self.shared && !values.is_timed);
+        let (read, validates) = (
+            Arc::clone(&values.read),
+            !self.shared && !values.is_timed && !values.are_given,
+        );
         let ran = tokio::select! {
             biased;
             ran = run_within(limit, stop, move || self.run(values, whole, Place::Thread)) => ran,
@@ -244,10 +249,32 @@ impl Run {
         }
         let mut peaks = Peaks::default();
         let (done, needs_memory) = self.run_each(&values, &known, &mut scratch, &mut peaks, place)?;
-        let peaks = peaks.above(scratch.values());
+        let results = if values.are_given {
+            Results {
+                uncommitted: Some(Box::new((scratch.take_changes(), values.latest_time()))),
+                ..Results::default()
+            }
+        } else {
+            let (peaks, next_expiry) = (
+                peaks.above(scratch.values()),
+                expiry_of_all.or(values.next_expiry()),
+            );
+            Results {
+                peaks,
+                next_expiry,
+                ..self.commit_of(values, &mut scratch, needs_memory)
+            }
+        };
+        if let Some(known) = known.into_inner() {
+            SPARE.set(scratch.into_values().emptied(known.iter()));
+        }
+        Some(Results { done, ..results })
+    }
+
+    /// The commands and conditions that commit a run.
+    fn commit_of(&self, values: Values, scratch: &mut Scratch, needs_memory: bool) -> Results {
         let ((mut commands, published), transactions) = (scratch.commit(), scratch.transactions());
-        let (ring, time) = (values.ring(), values.latest_time());
-        let (next_expiry, is_outdated) = (expiry_of_all.or(values.next_expiry()), values.is_outdated());
+        let (ring, time, is_outdated) = (values.ring(), values.latest_time(), values.is_outdated());
         let mut touched = Terms::from(values.into_touched());
         let mut used = Used::default();
         if self.shared && !RECENT_KEYS_MAX.is_exceeded(touched.len()) && self.rules >= Rules::STAMPS {
@@ -276,20 +303,15 @@ impl Run {
             let messages = std::mem::take(&mut messages);
             commands.push(Command::Publish { key, messages });
         }
-        if let Some(known) = known.into_inner() {
-            SPARE.set(scratch.into_values().emptied(known.iter()));
-        }
-        Some(Results {
-            done,
+        Results {
             commands,
             transactions,
             messages,
             touched,
             used,
-            peaks,
-            next_expiry,
             is_outdated,
-        })
+            ..Results::default()
+        }
     }
 
     /// Also returns whether any transaction has to be refused if memory is full.

@@ -93,6 +93,53 @@ impl Runner {
             .await
     }
 
+    /// Runs one command on values that are [given](Values::given).
+    pub(crate) async fn run_given(
+        &self,
+        context: &Context,
+        command: &Command,
+        seed: u64,
+        values: Values,
+    ) -> Result<Results> {
+        let (mut running, mut libraries) = (None, Arc::default());
+        if let Command::Eval(eval) = command {
+            running.insert(self.scripts.begin([&**eval])).note_alone();
+            if eval.function.is_some() {
+                let deadline = Instant::now() + self.planner.request_timeout();
+                libraries = Box::pin(self.functions.libraries_by(deadline)).await?;
+            }
+        }
+        let commands = vec![command.clone()];
+        let task = Task {
+            profile: self.profiles.of(&commands),
+            commands,
+            conditions: Vec::new(),
+            strict: false,
+            is_pipeline: false,
+            transactions: Vec::new(),
+            seed,
+            stop: running
+                .as_ref()
+                .map(|running| Arc::clone(&running.stop))
+                .unwrap_or_default(),
+        };
+        let run = Run {
+            // Feeds get all commands as one transaction.
+            has_feeds: false,
+            ..self.new_run(vec![task], libraries, false)
+        };
+        run.perform(context, &self.scripts, &self.fetcher, values, None)
+            .await
+    }
+
+    /// The error for a script that was stopped.
+    pub(crate) fn killed(&self) -> Error {
+        let ms = self.settings.script_time_limit().as_millis();
+        Error::Invalid(format!(
+            "a script was killed, or took more than {ms} ms (lua-time-limit); nothing has happened"
+        ))
+    }
+
     /// Reads only the elements that the command moves. `None` if the job has to run on the whole values.
     async fn run_split(&self, context: &Context, job: &Job, deadline: Instant) -> Result<Option<Results>> {
         let split = Optimistic::split(&job.request.commands).filter(|_| self.planner.is_split(job));

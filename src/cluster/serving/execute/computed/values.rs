@@ -72,6 +72,8 @@ pub(crate) struct Values {
     lag: Cell<Option<Millis>>,
     /// Whether `now` is still to come, and the commit has to be at it.
     pub is_timed: bool,
+    /// See [`Values::given`].
+    pub are_given: bool,
     /// When the first of the keys or fields that were needed expires.
     next_expiry: Cell<Option<Millis>>,
     /// Values that no command has needed yet.
@@ -115,29 +117,47 @@ impl Values {
             } else {
                 around.time.lag_of(keys)
             }),
-            now: at.unwrap_or_default(),
             is_timed: at.is_some(),
+            are_given: false,
+            deadline: Some(deadline),
+            ..Values::given(around, ready, at.unwrap_or_default(), None)
+        })
+    }
+
+    /// For a command of an interactive transaction. Its run reads no further keys, and is not committed by itself. `script_time` is the one
+    /// that an earlier run of it has seen.
+    pub(crate) fn given(
+        around: &Arc<Surroundings>,
+        ready: ByKey,
+        now: Millis,
+        script_time: Option<Micros>,
+    ) -> Values {
+        Values {
+            lag: Cell::new(Some(0)),
+            now,
+            is_timed: false,
+            are_given: true,
             next_expiry: Cell::default(),
             around: Arc::clone(around),
             runtime: Handle::current(),
-            deadline: Some(deadline),
+            deadline: None,
             ready: RefCell::new(ready),
             read: Arc::default(),
             found: RefCell::default(),
             failed: Cell::default(),
             has_thread: true,
             is_heavy: Cell::default(),
-            script_time: Cell::default(),
+            script_time: Cell::new(script_time),
             latest_time: Cell::default(),
             first_shards: OnceCell::new(),
-        })
+        }
     }
 
     /// Sets the time of a run that isn't timed. To be called when it begins, since it may have waited long for a thread. The time is before
     /// the earliest expiry among the values, since the shards have reported them as not expired. `expiry_of_all` is that of a run on all
     /// keys.
     pub(crate) fn begin(&mut self, expiry_of_all: Option<Millis>) {
-        if self.is_timed {
+        if self.is_timed || self.are_given {
             return;
         }
         // What `TIME` replies may be further ahead, after a script on a node with a wrong clock.
@@ -256,6 +276,9 @@ impl Values {
 
     /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
     fn read_now(&self, keys: &[Bytes]) -> Option<()> {
+        if self.are_given {
+            return None;
+        }
         let mut ready = self.ready.borrow_mut();
         let rest = self.around.fetcher.fetch_here(keys, Fresh::Found, &mut ready);
         if rest.is_empty() {
