@@ -150,7 +150,7 @@ fn run(nodes: &Nodes, lines: &str) -> String {
 
 /// `…` in the pattern stands for any text.
 #[track_caller]
-fn check(replies: &str, pattern: &str) {
+pub fn check(replies: &str, pattern: &str) {
     let mut parts = pattern.split('…');
     let rest = parts.next().and_then(|first| replies.strip_prefix(first));
     let rest = parts.fold(rest, |rest, part| match part {
@@ -167,6 +167,7 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
     let nodes = Nodes::start(|text| text);
     each_kind_of_step(&nodes);
     open_transactions_and_watches(&nodes);
+    conditions_and_interactive_transactions(&nodes);
     scripts_that_the_next_node_lacks(&nodes);
     large_requests_and_replies(&nodes);
     a_silent_client_leaves_the_wait_queue(&nodes);
@@ -576,4 +577,25 @@ fn strangers(nodes: &Nodes) {
     check(&run(nodes, "INCR k; GET k"), "(error) NOAUTH…; (error) NOAUTH…");
     let lines = format!("AUTH secret; APPEND long {}", "x".repeat(400_000));
     check(&Connection::open(nodes).run_twice(&lines), "OK; 400000");
+}
+
+fn conditions_and_interactive_transactions(nodes: &Nodes) {
+    let mut connection = Connection::open(nodes);
+    let unique = "MULTI; SET mail:ann 1; INCR accounts; EXEC NX mail:ann";
+    check(&connection.run_twice(unique), "OK; QUEUED; QUEUED; [OK, 1]");
+    check(&connection.run("BEGIN; INCR accounts; INCR begun"), "OK; 2; 1");
+    check(&connection.run_twice("COMMIT"), "OK");
+    // The next node knows only that there was a transaction.
+    check(&connection.run("BEGIN; INCR accounts"), "OK; 3");
+    check(&connection.fail_over(), "");
+    check(&connection.run("INCR begun"), "(error) ABORTED …until ROLLBACK…");
+    check(
+        &connection.run_twice("COMMIT"),
+        "(error) ABORTED …nothing was committed…",
+    );
+    check(&connection.run("MGET accounts begun"), "[2, 1]");
+    check(
+        &connection.run("BEGIN; INCR begun; ROLLBACK; INCR begun"),
+        "OK; 2; OK; 2",
+    );
 }

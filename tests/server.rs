@@ -11,3 +11,4 @@ mod memcached;
 mod mission;
 mod redis_crate;
 mod resumable;
+mod transactions;

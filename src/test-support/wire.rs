@@ -47,7 +47,7 @@ impl Reply {
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fate {
     Done(Reply),
-    /// EXEC replied null: a watched key had changed.
+    /// A key had changed: EXEC replied null, or a command after BEGIN replied CONFLICT.
     Conflict,
     /// An error that guarantees that nothing was executed.
     Refused(String),
@@ -66,6 +66,7 @@ impl Fate {
             Ok(Reply::Error(text)) => {
                 let mut words = text.split(' ');
                 match words.next() {
+                    Some("CONFLICT") => Fate::Conflict,
                     Some("UNKNOWN") => Fate::Open(words.next().unwrap_or_default().to_string()),
                     Some("TRYAGAIN" | "ABORTED" | "CLUSTERDOWN" | "MISCONF" | "LOADING") => {
                         Fate::Refused(text)
@@ -126,7 +127,12 @@ impl Client {
         let mut requests = vec![vec!["MULTI".to_string()]];
         requests.extend_from_slice(commands);
         requests.push(vec!["EXEC".to_string()]);
-        let mut replies = self.pipeline(&requests)?;
+        self.transact(&requests)
+    }
+
+    /// Sends requests from MULTI to EXEC, and returns EXEC's reply.
+    pub fn transact(&mut self, requests: &[Vec<String>]) -> io::Result<Reply> {
+        let mut replies = self.pipeline(requests)?;
         replies
             .pop()
             .ok_or_else(|| Error::new(ErrorKind::InvalidData, "no reply to EXEC"))

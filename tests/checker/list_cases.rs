@@ -564,3 +564,11 @@ fn a_history_that_appends_an_element_twice_is_refused() {
 fn a_transaction_that_ends_before_it_was_invoked_is_refused() {
     let _ = check(&[during(5, 4, &[])]);
 }
+
+#[test]
+fn an_aborted_transaction_must_not_see_half_of_another() {
+    let view = |second: &[u64]| Txn::view(0, (0, 100), &[r(1, &[]), a(2, 9), r(2, second)]);
+    let (writer, reader) = (txn(&[a(1, 1), a(2, 1)]), txn(&[r(1, &[1]), r(2, &[1])]));
+    legal(&[writer.clone(), reader.clone(), view(&[9])]);
+    check(&[writer, reader, view(&[1, 9])]).expect_err("it has seen only the second append");
+}

@@ -17,6 +17,8 @@ mod watching;
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use bytes::Bytes;
+use quorate::machine::commands;
 use quorate::resp::Protocol;
 use quorate::testing::Cluster;
 use rand::rngs::StdRng;
@@ -24,7 +26,7 @@ use rand::{RngExt, SeedableRng};
 
 use generate::{Command, Generator, Order};
 use machine::Machine;
-use pair::{Pair, Pairs};
+use pair::{Pair, Pairs, may_wait};
 use test_support::redis::{Connection, Server};
 use test_support::seeds::{count_from, number_from};
 use test_support::wait::eventually;
@@ -180,6 +182,7 @@ impl Round<'_, '_> {
             }
             6..90 => self.transaction(),
             90..110 => self.one_by(1),
+            110..140 => self.interactive(),
             _ => self.one_by(0),
         }
     }
@@ -239,6 +242,21 @@ impl Round<'_, '_> {
         Ok(count)
     }
 
+    /// Only Quorate gets BEGIN and COMMIT. Its replies and values must be those that Redis has without a transaction.
+    fn interactive(&mut self) -> Result<usize, String> {
+        let count = self.rng.random_range(1..25);
+        self.pairs.only_ours("BEGIN")?;
+        for _ in 0..count {
+            let command = self.draw();
+            // The others would make the transaction fail.
+            if !may_wait(&command.args) && has_right_arity(&command.args) {
+                self.pairs.command(0, &command)?;
+            }
+        }
+        self.pairs.only_ours("COMMIT")?;
+        Ok(count)
+    }
+
     fn meanwhile(&mut self) -> Result<(), String> {
         match self.rng.random_range(0..30) {
             0 => self.jump(),
@@ -252,6 +270,11 @@ impl Round<'_, '_> {
         }
         Ok(())
     }
+}
+
+fn has_right_arity(args: &[Vec<u8>]) -> bool {
+    let rest: Vec<Bytes> = args[1..].iter().cloned().map(Bytes::from).collect();
+    commands::find(&args[0]).is_some_and(|spec| commands::check_arity(spec, &rest).is_ok())
 }
 
 /// Only in Quorate does WATCH notice these commands, if the stream had no group.

@@ -145,6 +145,15 @@ impl<S: Speaker> Pairs<S> {
         ))
     }
 
+    /// Sends a command that Redis lacks to Quorate. It must succeed.
+    pub fn only_ours(&mut self, command: &str) -> Result<(), String> {
+        self.done.push(command.into());
+        match render(&self.pairs[0].quorate.call(&[command.into()])) {
+            reply if reply == "OK" => Ok(()),
+            reply => Err(format!("{}\nQuorate: {reply}", self.done.join("\n"))),
+        }
+    }
+
     /// Sends MULTI and the commands to both servers.
     pub fn queue(&mut self, commands: &[Command]) -> Result<(), String> {
         self.command(0, &Command::exact(&["MULTI"]))?;
@@ -175,9 +184,9 @@ impl<S: Speaker> Pairs<S> {
     }
 }
 
-fn may_wait(args: &[Vec<u8>]) -> bool {
+pub fn may_wait(args: &[Vec<u8>]) -> bool {
     let is = |word: &[u8]| args[0].starts_with(word);
-    is(b"BL") || is(b"BR") || is(b"BZ") || is(b"XREAD")
+    is(b"BL") || is(b"BR") || is(b"BZ") || is(b"XREAD") && args.iter().any(|arg| arg == b"BLOCK")
 }
 
 fn is_near(order: Order, theirs: &Reply, ours: &Reply) -> bool {

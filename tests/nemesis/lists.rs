@@ -115,10 +115,24 @@ impl Lists {
         }
     }
 
+    fn some_ops(&self, session: &mut Session) -> Vec<Op> {
+        let count = session.rng.random_range(1..=4);
+        let op = |_| {
+            if session.chance(60) {
+                self.append(session)
+            } else {
+                self.read(session)
+            }
+        };
+        (0..count).map(op).collect()
+    }
+
     pub fn step(&self, session: &mut Session) {
-        match session.rng.random_range(0..28) {
+        match session.rng.random_range(0..34) {
+            28..=31 => self.interactive(session),
+            32.. => self.conditional(session),
             0 | 20..=23 => self.one_command(session),
-            24.. => self.read_one_shard(session),
+            24..=27 => self.read_one_shard(session),
             1..=4 => self.watched(session),
             5..=7 => {
                 let count = session.rng.random_range(2..=4);
@@ -127,15 +141,7 @@ impl Lists {
             }
             8..=9 => self.pipeline(session),
             _ => {
-                let count = session.rng.random_range(1..=4);
-                let op = |_| {
-                    if session.chance(60) {
-                        self.append(session)
-                    } else {
-                        self.read(session)
-                    }
-                };
-                let ops = (0..count).map(op).collect();
+                let ops = self.some_ops(session);
                 self.transaction(session, ops);
             }
         }
@@ -232,6 +238,66 @@ impl Lists {
         let commands: Vec<_> = ops[read..].iter().map(|op| command(session.world, op)).collect();
         let fate = session.multi(&commands);
         self.note(session, invoked, ops, fate, read);
+    }
+
+    /// One command after the other, between BEGIN and COMMIT. Whatever the outcome is, its reads must fit one moment.
+    fn interactive(&self, session: &mut Session) {
+        let (invoked, mut ops) = (session.world.time(), vec![self.read(session)]);
+        ops.extend(self.some_ops(session));
+        let mut is_open = session.look(&[words(&["BEGIN"])]).is_some();
+        for op in &mut ops {
+            let reply = is_open
+                .then(|| session.look(&[command(session.world, op)]))
+                .flatten();
+            is_open = reply.is_some();
+            if let (Op::Read { list, .. }, Some(reply)) = (op, reply) {
+                *list = Some(parse(session.world, &reply[0]));
+            }
+        }
+        let view = Txn::view(session.id, (invoked, session.world.time()), &ops);
+        let fate = if is_open {
+            session.call(&["COMMIT"])
+        } else {
+            session.move_on();
+            Fate::Conflict
+        };
+        let read = ops.len();
+        if let Fate::Done(_) = fate {
+            self.note(session, invoked, ops, Fate::Done(Reply::Array(Vec::new())), read);
+        } else {
+            ops.retain(|op| matches!(op, Op::Append { .. }));
+            self.note(session, invoked, ops, fate, 0);
+            lock(&self.history).txns.push(view);
+        }
+    }
+
+    /// A GET, then a transaction on the condition that the key still has this value. So the GET belongs to the transaction.
+    fn conditional(&self, session: &mut Session) {
+        let key = self.some_key(session);
+        let name = name(session.world, key);
+        let Some(seen) = session.look(&[words(&["GET", &name])]) else {
+            return;
+        };
+        let (list, ops) = (Some(parse(session.world, &seen[0])), self.some_ops(session));
+        let exec = match seen[0].text() {
+            Some(value) => words(&["EXEC", "IFEQ", &name, &value]),
+            None => words(&["EXEC", "NX", &name]),
+        };
+        let commands = ops.iter().map(|op| command(session.world, op));
+        let requests: Vec<_> = [words(&["MULTI"])]
+            .into_iter()
+            .chain(commands)
+            .chain([exec])
+            .collect();
+        let invoked = session.world.time();
+        let fate = session.transact(&requests);
+        self.note(
+            session,
+            invoked,
+            [vec![Op::Read { key, list }], ops].concat(),
+            fate,
+            1,
+        );
     }
 
     /// Adds a transaction to the history and returns its index, unless its reply is malformed. `before`: how many of its ops were reads

@@ -276,6 +276,13 @@ impl<'a> Session<'a> {
         fate
     }
 
+    /// As [`Session::multi`], for requests that begin with their MULTI and end with their EXEC.
+    pub fn transact(&mut self, requests: &[Vec<String>]) -> Fate {
+        let fate = self.send(|client| client.transact(requests));
+        self.world.count(&fate, true);
+        fate
+    }
+
     /// Sends requests in one write, and returns the fate of each. If the connection breaks, all are lost.
     pub fn pipeline(&mut self, requests: &[Vec<String>]) -> Vec<Fate> {
         let mut replies = Vec::new();

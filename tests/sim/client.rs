@@ -189,7 +189,7 @@ pub fn verdict(reply: &Frame) -> Verdict {
     let (code, rest) = error.split_once(' ').unwrap_or((error, ""));
     match code {
         // A node that restarts while it is cut off from the others says LOADING.
-        "TRYAGAIN" | "ABORTED" | "CLUSTERDOWN" | "MISCONF" | "LOADING" => Verdict::Refused,
+        "TRYAGAIN" | "ABORTED" | "CLUSTERDOWN" | "MISCONF" | "LOADING" | "CONFLICT" => Verdict::Refused,
         "EXECABORT" if rest.contains("MISCONF") || rest.contains("because of: TRYAGAIN") => Verdict::Refused,
         "ERR" if is_tiny(&LISTENED_BYTES_MAX) && rest.contains("may listen to") => Verdict::Refused,
         "ERR" if is_tiny(&TRACKED_PREFIXES_MAX) && rest.contains("may track") => Verdict::Refused,

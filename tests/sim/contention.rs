@@ -14,7 +14,7 @@ use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::time::Instant;
 
 use self::Release::{ByCommand, ByScript, InTransaction};
-use self::Way::{CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Watch, WatchOther};
+use self::Way::{Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Watch, WatchOther};
 use crate::client::{Client, Sent, command, text};
 use crate::history::Shared as History;
 use crate::profile::{Profile, Scenario};
@@ -31,6 +31,8 @@ pub enum Way {
     CompareAndSet,
     /// Watches a key of its own, and changes the accounts without reading them.
     WatchOther,
+    /// Changes one account after the other, between `BEGIN` and `COMMIT`.
+    Begin,
     Multi,
     Script,
     /// Two commands, one after the other.
@@ -64,6 +66,8 @@ pub const MIXTURES: &[&[Way]] = &[
     &[Lock(ByCommand), Lock(InTransaction), Lock(ByScript)],
     &[Watch, CompareAndSet],
     &[Watch, SlowWatch],
+    &[Begin],
+    &[Begin, Watch, Script, Plain],
 ];
 const CLIENTS: usize = 32;
 /// A measurement ends when the median client has so many commits, or after the longest time. With few keys, it outlasts the losses by
@@ -103,7 +107,8 @@ impl Link {
                 replies.iter().map(render).collect::<Vec<_>>().join("; ")
             }
         };
-        assert!(!replies.contains("(error)"), "{lines}: {replies}");
+        let others = replies.replace("(error) CONFLICT", "");
+        assert!(!others.contains("(error)"), "{lines}: {replies}");
         replies.rsplit("; ").next().expect("a reply").into()
     }
 
@@ -152,6 +157,11 @@ impl Link {
                 self.run(&format!("SET {{{from}}}{owner} 1; WATCH {{{from}}}{owner}"))
                     .await;
                 format!("MULTI; {transfer}; EXEC")
+            }
+            Begin => {
+                self.run(&format!("BEGIN; DECR {from}")).await;
+                self.run(&format!("INCR {to}")).await;
+                return self.run("COMMIT").await == "OK";
             }
             Multi => format!("MULTI; {transfer}; EXEC"),
             Script => format!("EVAL {TRANSFER} 2 {from} {to}"),

@@ -43,7 +43,7 @@ impl Worker {
     }
 
     /// `appends`: their share of the operations.
-    fn some_ops(&mut self, appends: f64) -> Vec<Op> {
+    pub fn some_ops(&mut self, appends: f64) -> Vec<Op> {
         let count = self.rng.random_range(1..=self.behaviour.width);
         let op = |_| {
             let appends = self.rng.random_bool(appends);
@@ -186,15 +186,11 @@ impl Worker {
     }
 
     /// Adds a transaction to the history.
-    fn note(&self, invoked: u64, mut ops: Vec<Op>, ended: Ended) {
+    pub fn note(&self, invoked: u64, mut ops: Vec<Op>, ended: Ended) {
         let at = self.history.now();
         let outcome = match &ended {
             Ended::Committed(replies) => {
-                for (op, reply) in ops.iter_mut().zip(replies) {
-                    if let Op::Read { list, .. } = op {
-                        *list = Some(parse_list(reply));
-                    }
-                }
+                ops = with_lists(ops, replies);
                 Outcome::Committed { at }
             }
             Ended::Aborted => Outcome::Aborted { at },
@@ -246,6 +242,16 @@ impl Worker {
         });
         ended
     }
+}
+
+/// Gives the first operations their replies.
+pub fn with_lists(mut ops: Vec<Op>, replies: &[Frame]) -> Vec<Op> {
+    for (op, reply) in ops.iter_mut().zip(replies) {
+        if let Op::Read { list, .. } = op {
+            *list = Some(parse_list(reply));
+        }
+    }
+    ops
 }
 
 /// Parses a list that is stored as `1,2,3,`.

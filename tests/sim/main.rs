@@ -33,6 +33,7 @@ mod closing;
 mod connections;
 mod contention;
 mod crowding;
+mod deciding;
 mod disk;
 mod emptied;
 mod expiring;

@@ -1,5 +1,5 @@
 //! The scenario in which clients have resumable connections, which are cut at any step while nodes crash and links fail. Such a client sees
-//! no error and no unknown outcome, so it can tell each reply on its own keys in advance.
+//! no error, except after `BEGIN`, and no unknown outcome, so it can tell each reply on its own keys in advance.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -215,6 +215,24 @@ impl Application {
         self.main.history.count("watched steps committed");
     }
 
+    /// A failover may abort the transaction. Then the counters show that nothing has run outside of it.
+    async fn interact(&mut self) {
+        let [first, second] = [1, 2].map(|at| format!("INCR counter:{}:{at}", self.id));
+        let before = self.main.run(&format!("BEGIN; {first}; {second}")).await;
+        let commit = self.main.run("COMMIT").await;
+        if commit.starts_with("(error) ABORTED") {
+            return self.main.history.count("aborts in steps");
+        }
+        self.counters[1] += 1;
+        self.counters[2] += 1;
+        let (replies, [_, first, second, _]) = (format!("{before}; {commit}"), self.counters);
+        assert!(
+            replies == format!("OK; {first}; {second}; OK"),
+            "not exactly once: a transaction gives {replies} instead of {first} and {second}"
+        );
+        self.main.history.count("commits in steps");
+    }
+
     async fn pop(&mut self) {
         let (queue, rng) = (format!("queue:{}", self.id), &mut self.main.rng);
         let (element, delay) = (
@@ -277,6 +295,7 @@ impl World<'_> {
             self.sim.client(format!("resuming-{id}"), async move {
                 while !stop.get() {
                     application.watch().await;
+                    application.interact().await;
                     application.count().await;
                     application.pop().await;
                 }

@@ -49,6 +49,7 @@ const WORKLOADS: &[(&str, Load)] = &[
     ("SET key 1", CONCURRENT),
     ("MULTI; DECR key; INCR key; EXEC", CONCURRENT),
     ("MULTI; DECR hot; INCR hot; EXEC", CONCURRENT),
+    ("MULTI; DECR key; INCR key; EXEC IFNE key none", CONCURRENT),
     ("EVAL script 2 key key", CONCURRENT),
     ("EVAL script 2 hot hot", CONCURRENT),
     ("SET key 1", PIPELINED),

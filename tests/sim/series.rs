@@ -46,7 +46,7 @@ series! {
     }
     /// Runs whose seeds draw their whole shape.
     SWARM: clusters_stay_consistent_in_swarm_runs {
-        seeds: 12,
+        seeds: 16,
         draw: Profile::draw_swarm,
         events: [
             "runs without faults",
@@ -54,6 +54,9 @@ series! {
             "reads of several lists",
             "watched transactions",
             "pipelines of transactions",
+            "interactive transactions",
+            "reads of aborted transactions",
+            "transactions with conditions",
             "strict failures",
             "transactions read from a feed",
             "transactions at a replica",
@@ -281,7 +284,7 @@ series! {
     OF_STEPS: resumable_connections_run_each_write_once {
         seeds: 2,
         draw: Profile::draw_resuming,
-        events: ["steps cut", "steps failed", "watched steps committed", "elements popped in steps"],
+        events: ["steps cut", "steps failed", "watched steps committed", "elements popped in steps", "commits in steps", "aborts in steps"],
     }
     OF_CLOSES: no_copy_of_a_step_runs_after_its_session_has_ended {
         seeds: 2,

@@ -100,6 +100,10 @@ pub enum Action {
     Publish,
     /// A write of a key that another client has cached.
     Invalidate,
+    /// Reads and appends between `BEGIN` and `COMMIT`.
+    Interactive,
+    /// Reads, and then a transaction on the condition that they still hold.
+    Conditional,
 }
 
 /// How likely each feature is in a run that combines them.
@@ -211,6 +215,8 @@ impl Behaviour {
             (Action::Invalidate, 2),
             (Action::Pair, 2),
             (Action::Strict, 2),
+            (Action::Interactive, 6),
+            (Action::Conditional, 3),
         ];
         for (action, count) in actions {
             if rng.random_bool(COMBINED) {

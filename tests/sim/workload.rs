@@ -85,6 +85,8 @@ impl Worker {
                 Action::Strict => self.fail_strictly().await,
                 Action::Transactions => self.pipeline_transactions().await,
                 Action::Publish => self.count_aloud().await,
+                Action::Interactive => self.interact().await,
+                Action::Conditional => self.transact_on_conditions().await,
                 Action::Invalidate => self.write_cached_key().await,
             }
             if self.rng.random_bool(self.behaviour.pauses) {

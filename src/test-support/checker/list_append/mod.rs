@@ -46,12 +46,39 @@ pub struct Txn {
     pub follows: Option<usize>,
 }
 
+impl Txn {
+    /// What a transaction without a commit has seen of others, as one that has only read. It was `invoked`, and had read all `at` a time.
+    ///
+    /// # Panics
+    /// If its reads contradict each other or its own appends.
+    #[must_use]
+    pub fn view(client: u64, (invoked, at): (u64, u64), ops: &[Op]) -> Txn {
+        let mut reads = Vec::new();
+        let contradictions = internal::reads(0, ops, &mut reads);
+        assert!(
+            contradictions.is_empty(),
+            "a transaction contradicts itself: {contradictions:?}"
+        );
+        let first_reads = reads.iter().filter_map(|read| {
+            let list = Some(read.list[..read.outside?].to_vec());
+            Some(Op::Read { key: read.key, list })
+        });
+        Txn {
+            client,
+            invoked,
+            outcome: Outcome::Committed { at },
+            ops: first_reads.collect(),
+            follows: None,
+        }
+    }
+}
+
 /// The outcome of a transaction as its client saw it. Times are nanoseconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
     /// It took effect between `invoked` and `at`.
     Committed { at: u64 },
-    /// It had no effect. Its reads aren't checked, since a client must not rely on them.
+    /// It had no effect. Its reads aren't checked. If its client may rely on them, the history needs its [`Txn::view`], too.
     Aborted { at: u64 },
     /// It took effect once, at any time after `invoked`, or never.
     Unknown,
