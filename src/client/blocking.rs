@@ -210,6 +210,18 @@ impl Client {
             .wait(self.client.transaction_once(marker, keep, run))
     }
 
+    /// Runs `body` between `BEGIN` and `COMMIT`. See [`client::Client::interactive`](super::Client::interactive).
+    ///
+    /// # Errors
+    /// As there.
+    pub fn interactive<T>(&self, mut body: impl FnMut(&Interactive) -> Result<T>) -> Result<T> {
+        let run = |inner| {
+            let background = Arc::clone(&self.background);
+            ready(body(&Interactive { inner, background }))
+        };
+        self.background.wait(self.client.interactive(run))
+    }
+
     fn run<T>(
         &self,
         inner: super::Transaction,
@@ -239,6 +251,22 @@ impl Client {
     /// As there.
     pub fn transaction_status(&self, id: RequestId) -> Result<String> {
         self.background.wait(self.client.transaction_status(id))
+    }
+}
+
+/// Sends the commands of one run of a [`Client::interactive`]. See [`client::Interactive`](super::Interactive).
+pub struct Interactive {
+    inner: super::Interactive,
+    background: Arc<Background>,
+}
+
+impl Interactive {
+    /// Sends a request that works on keys, runs a script or publishes.
+    ///
+    /// # Errors
+    /// As [`client::Interactive::call`](super::Interactive::call).
+    pub fn call<R: FromReply>(&self, request: Request) -> Result<R> {
+        self.background.wait(self.inner.call(request))
     }
 }
 

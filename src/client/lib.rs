@@ -61,6 +61,7 @@
 //! | for | there is |
 //! |---|---|
 //! | several reads at one moment | [`Client::snapshot`] |
+//! | a transaction that sees its own writes and their replies | [`Client::interactive`] |
 //! | a transaction that happens once, even if the program restarts | [`Client::transaction_once`] |
 //! | messages of channels, and events of keys | [`Client::subscribe`] |
 //! | elements of lists as they come | [`Client::pops`] |
@@ -90,6 +91,7 @@ mod each;
 mod error;
 mod feed;
 mod identity;
+mod interactive;
 #[cfg(feature = "json")]
 mod json;
 mod link;
@@ -130,6 +132,7 @@ pub use feed::{
 };
 #[doc(hidden)]
 pub use identity::Identity;
+pub use interactive::Interactive;
 #[cfg(feature = "json")]
 pub use json::{Fields, Json};
 pub use lock::{Lock, LockGuard};

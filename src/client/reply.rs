@@ -56,6 +56,7 @@ pub(super) fn error_of(text: &[u8]) -> Error {
         // The text keeps its code, by which `Error::is_disk_full` recognizes it.
         "MISCONF" => Error::Retry(text.into_owned()),
         "ABORTED" => Error::Aborted(rest.into()),
+        "CONFLICT" => Error::Aborted(text.into_owned()),
         "CLUSTERDOWN" => Error::Unavailable(rest.into()),
         "UNKNOWN" => {
             let (id, why) = rest.split_once(' ').unwrap_or((rest, ""));

@@ -205,7 +205,7 @@ impl Transaction {
 }
 
 /// Covers all runs of a transaction.
-fn span() -> tracing::Span {
+pub(super) fn span() -> tracing::Span {
     tracing::debug_span!(target: crate::LOG_TARGET, "quorate", command = "transaction")
 }
 
@@ -385,7 +385,7 @@ impl Client {
     }
 
     /// Asks for the outcome of a commit whose reply was lost, until it is known or the deadline passes. `Ok(true)`: it was committed.
-    async fn settle_unknown(&self, number: &mut Numbered<'_>, deadline: Instant) -> Result<bool> {
+    pub(super) async fn settle_unknown(&self, number: &mut Numbered<'_>, deadline: Instant) -> Result<bool> {
         let id = number.stamp.id;
         loop {
             match self.transaction_status(id).await.as_deref() {

@@ -52,6 +52,18 @@ fn scripts_on_one_key_all_run_once() {
 }
 
 #[test]
+fn interactive_transactions_on_two_keys_all_commit_once() {
+    check_counted(run(at_once(|client, _| async move {
+        let count = |tx: quorate::client::Interactive| async move {
+            let count = tx.incr("contended:first").await?;
+            assert_eq!(tx.incr("contended:second").await?, count);
+            Ok(count)
+        };
+        client.interactive(count).await
+    })));
+}
+
+#[test]
 #[ignore = "extended suite"]
 fn moves_between_shards_all_happen_once() {
     run(async {

@@ -3,6 +3,7 @@
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod contended;
+mod interactive;
 mod loading;
 mod restarts;
 mod typed;

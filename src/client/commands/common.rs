@@ -208,3 +208,22 @@ impl Reads {
         self.read(Request::read("EXISTS").key(keys))
     }
 }
+
+commands! { @interactive
+    /// The string that a key holds. It may be absent, so the type is mostly an `Option`.
+    read get<R>(key) -> R { "GET" .key(key) }
+    /// The values of several keys.
+    read mget<R>(keys) -> R { "MGET" .key(keys) }
+    /// Sets a key to a string. Replaces a value of any type and removes the key's expiry.
+    write set(key, value) -> () { "SET" .key(key).arg(value) }
+    /// Sets a key with options, such as `("EX", 60, "XX", "GET")`. The reply depends on them.
+    write set_with<R>(key, value, options) -> R { "SET" .key(key).arg(value).arg(options) }
+    /// Sets several keys.
+    write mset(pairs) -> () { "MSET" .pairs(pairs) }
+    /// Deletes keys, and returns how many existed.
+    write del(keys) -> i64 { "DEL" .key(keys) }
+    /// How many of the keys exist.
+    read exists(keys) -> i64 { "EXISTS" .key(keys) }
+    /// Publishes a message with the commit, and returns the number of subscribers.
+    write publish(channel, message) -> i64 { "PUBLISH" .arg(channel).arg(message) }
+}

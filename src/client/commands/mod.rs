@@ -21,6 +21,10 @@ macro_rules! commands {
             $(commands! { @blocking $kind [$(#[$doc])*] $name [$($reply)?] ($($arg),*) [$out] [$word $($chain)*] })*
         }
 
+        commands! { @interactive $(
+            $(#[$doc])* $kind $name $(<$reply>)? ($($arg),*) -> $out { $word $($chain)* }
+        )* }
+
         /// Commands that read keys.
         impl crate::Reads {
             $(commands! { @reads $kind [$(#[$doc])*] $name ($($arg),*) [$word $($chain)*] })*
@@ -56,6 +60,39 @@ macro_rules! commands {
         /// Kinds, names, and whether replies may be cached.
         pub(super) const NAMES: &[(&str, &str, bool)] = &[$((stringify!($kind), $word, commands!(@is $($mark)?))),*];
     };
+
+    (@interactive $(
+        $(#[$doc:meta])*
+        $kind:ident $name:ident $(<$reply:ident>)? ($($arg:ident),*) -> $out:ty { $word:literal $($chain:tt)* }
+    )*) => {
+        /// Commands on keys, between `BEGIN` and `COMMIT`.
+        impl crate::Interactive {
+            $(commands! { @unless_waiting $kind
+                $(#[$doc])*
+                pub fn $name $(<$reply: crate::FromReply>)? (
+                    &self, $($arg: impl crate::ToArgs),*
+                ) -> impl Future<Output = crate::error::Result<$out>> + Send {
+                    self.call(crate::Request::$kind($word) $($chain)*)
+                }
+            })*
+        }
+
+        /// Commands on keys, between `BEGIN` and `COMMIT`.
+        impl crate::blocking::Interactive {
+            $(commands! { @unless_waiting $kind
+                $(#[$doc])*
+                pub fn $name $(<$reply: crate::FromReply>)? (
+                    &self, $($arg: impl crate::ToArgs),*
+                ) -> crate::error::Result<$out> {
+                    self.call(crate::Request::$kind($word) $($chain)*)
+                }
+            })*
+        }
+    };
+
+    (@unless_waiting read $method:item) => { $method };
+    (@unless_waiting write $method:item) => { $method };
+    (@unless_waiting $kind:ident $method:item) => {};
 
     (@is cached) => { true };
     (@is) => { false };
