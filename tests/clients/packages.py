@@ -21,7 +21,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from support import loading
+from support import loading, transactions
 from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
@@ -397,6 +397,7 @@ CASES = {
 
 def cases_of(library, only):
     cases = CASES | {f"get_or_load_{case.__name__}": case for case in loading.CASES.get(library, [])}
+    cases |= {f"run_transaction_{case.__name__}": case for case in transactions.CASES[library]}
     return [(name, case) for name, case in cases.items() if only in name]
 
 
@@ -440,8 +441,9 @@ def run_all(programs, folder, only):
             return [passes(f"{app.name}: {name}", partial(run_case, app, case)) for name, case in cases[app]]
 
         results = [result for part in threads.map(run_cases, apps) for result in part]
-        if only in all_survive_a_killed_node.__name__:
-            results.append(passes(all_survive_a_killed_node.__name__, partial(all_survive_a_killed_node, apps)))
+        for case in (transactions.run_transaction_survives_a_killed_node, all_survive_a_killed_node):
+            if only in case.__name__:
+                results.append(passes(case.__name__, partial(case, apps)))
         assert results, f"no case has {only!r} in its name"
         return results
 

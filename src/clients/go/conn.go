@@ -15,6 +15,9 @@ import (
 // errEnded replaces io.EOF, after which a copy of the client with retries would repeat commands that had their replies.
 var errEnded = errors.New("quorate: the node closed the connection; commands without a reply have not run")
 
+// errNoNode means that a connection has given up its failover.
+var errNoNode = errors.New("quorate: no node works")
+
 // conn is a resumable connection. This file has the side that go-redis calls, and steps.go the side of the nodes.
 type conn struct {
 	cluster  *cluster

@@ -30,7 +30,7 @@ func (c *conn) run(life context.Context) {
 			c.failedAt = time.Now()
 		}
 		if time.Since(c.failedAt) >= c.cluster.deadline || attempts >= len(c.cluster.given) && !c.cluster.reached() {
-			c.giveUp(fmt.Errorf("quorate: no node works; check the cluster and the addresses; the last failure was at %s: %v", c.address, err))
+			c.giveUp(fmt.Errorf("%w; check the cluster and the addresses; the last failure was at %s: %v", errNoNode, c.address, err))
 		}
 		c.address = c.cluster.next(c.address)
 		c.mu.Unlock()

@@ -58,6 +58,7 @@ class Link:
         self.session, self.number, self.sent = None, 0, b""
         self.is_open = self.is_cut = False
         self.late = None
+        self.begins = 0  # the pieces with a BEGIN
         self.task = asyncio.current_task()
 
     async def run(self):
@@ -113,6 +114,7 @@ class Link:
         if self.is_cut:
             return False
         self.sent += piece
+        self.begins += has_word(piece, "BEGIN")
         self.is_open = kind == b"STEP"
         message = encode([kind, piece])
         place = self.cut_place(True, piece) if piece and self.is_open else None

@@ -1,6 +1,7 @@
 """Builds the packages of src/clients, and talks to their drivers: small applications whose sources are in tests/clients/drivers.
 
-`driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, and for benchmarks
+`driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, where the library
+has them `cache` (a client-side one) and `prefix` (of keys), and for benchmarks
 `plain` (the library alone, at the first node) or `sentinel` (the library alone, and the nodes are Sentinels).
 
 It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error": TEXT}; an unknown outcome adds "id".
@@ -14,6 +15,12 @@ It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error":
     start key workers        each worker sends INCR KEY:INDEX in a loop; `stop` gives acknowledged, errors, wrong and first_error
     load key value commands workers ttl_ms lease_ms
                              each worker's result of `get_or_load`, whose loader sends the commands and returns the value; not in Go and Java
+    transaction commands workers rounds tries swallow pipelined fail [pooled]
+                             the results of `run_transaction`, which each worker calls `rounds` times. The function sends the commands, in one
+                             pipeline if `pipelined`, and returns their replies. It leaves out errors if `swallow`. Then `fail` may make it end with
+                             an "error", or "abort" as by a panic or a cancellation. `pooled` is for a JedisPool. Three commands are special:
+                             OUTSIDE words… goes to the ordinary client, FIRST words… too but only in the first try, and SCRIPT source key runs a script
+    late args                a command for the client that the last function has got
 """
 
 import json

@@ -1,5 +1,6 @@
 """A cluster whose nodes have a plain port and one for TLS, and a client for it that needs no library."""
 
+import contextlib
 import os
 import socket
 import ssl
@@ -60,10 +61,26 @@ class Cluster:
 
     def writes(self):
         assert all(process.poll() is None for process in self.processes), f"a node has exited:\n{(self.folder / 'log').read_text()}"
+        return self.writes_at(range(len(self.ports)))
+
+    def writes_at(self, nodes):
         try:
-            return all(self.call("SET", f"ready:{n}", 1, node=node) for node in range(len(self.ports)) for n in range(12))
+            return all(self.call("SET", f"ready:{n}", 1, node=node) for node in nodes for n in range(12))
         except (OSError, Refused):
             return False
+
+    @contextlib.contextmanager
+    def without_node(self, at):
+        """Kills a node, waits until the last one writes, and starts the node again afterwards."""
+        self.processes[at].kill()
+        self.processes[at].wait()
+        try:
+            wait_until("the other nodes write", lambda: self.writes_at([-1]))
+            yield
+        finally:
+            with open(self.folder / "log", "ab") as log:
+                self.processes[at] = subprocess.Popen(self.processes[at].args, stdout=log, stderr=log)
+            self.wait_ready()
 
     def close(self):
         for process in self.processes:

@@ -2,12 +2,12 @@ import * as net from "node:net";
 import * as tls from "node:tls";
 import { AbstractConnector, Redis, type RedisOptions } from "ioredis";
 import { Cluster, split } from "./cluster";
+import { CLOSED, UnknownOutcomeError } from "./errors";
 import { ResumableSocket } from "./socket";
+import { type TransactionOptions, transact } from "./transaction";
 
 export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
-
-/** Frameworks recognize their own `disconnect()` by this text of ioredis. */
-const CLOSED = "Connection is closed.";
+export { type TransactionOptions, UnknownOutcomeError };
 
 /** The deadline replaces the timeouts of ioredis, which would fire during a failover. */
 const FIXED = {
@@ -21,18 +21,6 @@ const FIXED = {
 export interface QuorateOptions extends RedisOptions {
   /** For how many milliseconds a connection tries to fail over. The default is 30000. */
   deadline?: number;
-}
-
-/** The command may or may not have run. `TXN STATUS` with `id` tells whether its connection's last step has committed. */
-export class UnknownOutcomeError extends Error {
-  override readonly name = "UnknownOutcomeError";
-
-  constructor(
-    readonly id: string,
-    reason?: string,
-  ) {
-    super(reason ? `the outcome is unknown; ask TXN STATUS ${id} before you repeat a write. Last failure: ${reason}` : CLOSED);
-  }
 }
 
 interface Binding {
@@ -121,4 +109,21 @@ export class Quorate extends Redis {
     bindingOf(copy.options).cluster = cluster;
     return copy as never;
   }
+}
+
+/**
+ * Calls `work` with a client whose commands form one transaction, commits that, and resolves to the result of `work`.
+ *
+ * An exception rolls the transaction back. After a conflict, a failover or a connection that was lost before COMMIT, `work` is called
+ * again. After an `UnknownOutcomeError`, the transaction may have been committed.
+ */
+export async function runTransaction<T>(
+  client: Redis,
+  work: (tx: Redis) => T | PromiseLike<T>,
+  options: TransactionOptions = {},
+): Promise<T> {
+  if (bindings.get(client.options)?.client !== client) {
+    throw new TypeError("runTransaction needs a Quorate client, and transactions can't be nested");
+  }
+  return transact(client, work, options);
 }

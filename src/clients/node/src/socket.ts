@@ -57,12 +57,14 @@ export class ResumableSocket extends Duplex {
   ref(): this {
     this.#keepsProcessAlive = true;
     this.#tcp?.ref();
+    this.#pause?.ref();
     return this;
   }
 
   unref(): this {
     this.#keepsProcessAlive = false;
     this.#tcp?.unref();
+    this.#pause?.unref();
     return this;
   }
 
@@ -233,6 +235,7 @@ export class ResumableSocket extends Duplex {
     } else {
       this.#address = this.#cluster.after(this.#address);
       this.#pause = setTimeout(() => this.#dial(), this.#failures > 1 ? PAUSE_MS : 0);
+      if (!this.#keepsProcessAlive) this.#pause.unref();
     }
   }
 

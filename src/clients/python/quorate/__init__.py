@@ -4,5 +4,6 @@ from . import asyncio
 from ._blocking import Redis
 from ._load import get_or_load
 from ._session import UnknownOutcomeError
+from ._transaction import run_transaction
 
-__all__ = ["Redis", "UnknownOutcomeError", "asyncio", "get_or_load"]
+__all__ = ["Redis", "UnknownOutcomeError", "asyncio", "get_or_load", "run_transaction"]

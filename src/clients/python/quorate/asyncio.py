@@ -12,8 +12,9 @@ from redis.asyncio.retry import Retry
 from ._load import get_or_load_async as get_or_load
 from ._pool import adapt, fixed_options
 from ._session import HELLO, PAUSE_SECONDS, SILENCE_SECONDS, Cluster, Session, UnknownOutcomeError, split
+from ._transaction import run_transaction_async as run_transaction
 
-__all__ = ["Redis", "UnknownOutcomeError", "get_or_load"]
+__all__ = ["Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
 
 
 class _Link(asyncio.Protocol):

@@ -24,7 +24,7 @@ type config struct {
 	User, Password, CA string
 	DB                 int
 	Resp3, Plain       bool
-	Sentinel           bool
+	Sentinel, Cache    bool
 	Deadline           int `json:"deadline_ms"`
 }
 
@@ -34,7 +34,9 @@ type request struct {
 	Args                     []any
 	Keys                     []string
 	Commands                 [][]any
-	Workers                  int
+	Workers, Rounds, Tries   int
+	Swallow, Pipelined       bool
+	Fail                     string
 }
 
 type driver struct {
@@ -43,6 +45,7 @@ type driver struct {
 	subscription *redis.PubSub
 	messages     <-chan *redis.Message
 	load         *load
+	latest       *atomic.Value // the Tx of the last function
 }
 
 type load struct {
@@ -67,6 +70,9 @@ func open(c config) driver {
 	if c.Resp3 {
 		options.Protocol = 3
 	}
+	if c.Cache {
+		options.ClientSideCacheConfig = &redis.ClientSideCacheConfig{}
+	}
 	if c.CA != "" {
 		pem, err := os.ReadFile(c.CA)
 		must(err)
@@ -75,7 +81,7 @@ func open(c config) driver {
 			log.Fatalf("%s has no certificate", c.CA)
 		}
 	}
-	d := driver{scripts: map[string]*redis.Script{}}
+	d := driver{scripts: map[string]*redis.Script{}, latest: &atomic.Value{}}
 	switch {
 	case c.Sentinel:
 		d.client = redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "mymaster", SentinelAddrs: c.Nodes, DB: c.DB})
@@ -116,6 +122,10 @@ func (d *driver) handle(ctx context.Context, r request) (any, error) {
 			d.scripts[r.Source] = redis.NewScript(r.Source)
 		}
 		return d.scripts[r.Source].Run(ctx, d.client, r.Keys, r.Args...).Result()
+	case "transaction":
+		return d.transactions(ctx, r)
+	case "late":
+		return d.latest.Load().(quorate.Tx).Do(ctx, r.Args...).Result()
 	case "subscribe":
 		d.subscription = d.client.Subscribe(ctx, r.Channel)
 		_, err := d.subscription.Receive(ctx)

@@ -18,6 +18,9 @@ import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.atomic.AtomicInteger;
+import java.util.concurrent.atomic.AtomicReference;
+import java.util.function.Function;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
@@ -35,21 +38,25 @@ import redis.clients.jedis.Pipeline;
 import redis.clients.jedis.RedisClient;
 import redis.clients.jedis.RedisProtocol;
 import redis.clients.jedis.RedisSentinelClient;
+import redis.clients.jedis.Response;
 import redis.clients.jedis.SslOptions;
 import redis.clients.jedis.UnifiedJedis;
+import redis.clients.jedis.csc.CacheConfig;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.exceptions.JedisException;
 import redis.clients.jedis.exceptions.JedisNoScriptException;
 import redis.clients.jedis.util.Pool;
+import redis.clients.jedis.util.PrefixedKeyArgumentPreProcessor;
 
 /** The driver of the Java package for tests/clients/packages.py. "watch" uses a JedisPool, and all else a RedisClient. */
 final class Driver {
     record Config(List<String> nodes, String user, String password, int db, String ca, boolean resp3, boolean plain,
-            boolean sentinel, @SerializedName("deadline_ms") Long deadline) {
+            boolean sentinel, boolean cache, String prefix, @SerializedName("deadline_ms") Long deadline) {
     }
 
     record Request(String op, Config config, List<String> args, List<List<String>> commands, String key, String source,
-            List<String> keys, String channel, int workers) {
+            List<String> keys, String channel, int workers, int rounds, int tries, boolean swallow, boolean pipelined, String fail,
+            boolean pooled) {
     }
 
     private final UnifiedJedis client;
@@ -58,12 +65,14 @@ final class Driver {
     private final BlockingQueue<String> messages = new LinkedBlockingQueue<>();
     private volatile JedisPubSub subscription;
     private volatile boolean closed;
+    private volatile UnifiedJedis latest;
     private Load load;
 
     @SuppressWarnings("deprecation")
     private Driver(Config config) throws Exception {
         var options = DefaultJedisClientConfig.builder().user(config.user).password(config.password).database(config.db)
                 .protocol(config.resp3 ? RedisProtocol.RESP3 : RedisProtocol.RESP2)
+                .commandKeyArgumentPreProcessor(config.prefix == null ? null : new PrefixedKeyArgumentPreProcessor(config.prefix))
                 .sslOptions(config.ca == null ? null : trusting(config.ca)).build();
         var connections = new ConnectionPoolConfig();
         connections.setMaxTotal(-1);
@@ -78,7 +87,8 @@ final class Driver {
             pool = new JedisPool(node, options);
         } else {
             var deadline = config.deadline == null ? Quorate.DEFAULT_DEADLINE : Duration.ofMillis(config.deadline);
-            client = Quorate.builder(config.nodes, deadline).clientConfig(options).poolConfig(connections).build();
+            client = Quorate.builder(config.nodes, deadline).clientConfig(options).poolConfig(connections)
+                    .cacheConfig(config.cache ? CacheConfig.builder().build() : null).build();
             pool = Quorate.pool(new GenericObjectPoolConfig<>(), config.nodes, options, deadline);
         }
     }
@@ -116,6 +126,8 @@ final class Driver {
             case "multi" -> multi(request.commands);
             case "watch" -> watch(request.key);
             case "script" -> script(request);
+            case "transaction" -> transactions(request);
+            case "late" -> latest.executeCommand(command(request.args));
             case "subscribe" -> subscribe(request.channel);
             case "message" -> messages.take();
             case "start" -> start(request);
@@ -162,6 +174,78 @@ final class Driver {
             return client.evalsha(scripts.computeIfAbsent(request.source, client::scriptLoad), request.keys, request.args);
         } catch (JedisNoScriptException e) {
             return client.eval(request.source, request.keys, request.args);
+        }
+    }
+
+    private Object transactions(Request request) throws InterruptedException {
+        var results = Collections.synchronizedList(new ArrayList<>());
+        var failure = new AtomicReference<Throwable>();
+        Runnable worker = () -> {
+            try {
+                for (int round = 0; round < request.rounds; round++) {
+                    var calls = new AtomicInteger();
+                    Function<UnifiedJedis, Object> work = tx -> steps(request, tx, calls.incrementAndGet() == 1);
+                    results.add(request.pooled ? Quorate.runTransaction(pool, request.tries, work)
+                            : Quorate.runTransaction((RedisClient) client, request.tries, work));
+                }
+            } catch (RuntimeException | AssertionError e) {
+                failure.set(e);
+            }
+        };
+        for (var thread : Stream.generate(() -> background(worker)).limit(request.workers).toList()) {
+            thread.join();
+        }
+        if (failure.get() != null) {
+            throw failure.get() instanceof RuntimeException e ? e : new IllegalStateException(failure.get());
+        }
+        return results;
+    }
+
+    /** A pipeline stays open if the function fails. */
+    private List<Object> steps(Request request, UnifiedJedis tx, boolean isFirst) {
+        latest = tx;
+        var replies = new ArrayList<>();
+        var pipeline = tx.pipelined();
+        var responses = new ArrayList<Response<Object>>();
+        for (var words : request.commands) {
+            String first = words.get(0);
+            hiding(request, () -> {
+                if (first.equals("OUTSIDE") || first.equals("FIRST")) {
+                    if (isFirst || first.equals("OUTSIDE")) {
+                        send(client, words.subList(1, words.size()));
+                    }
+                } else if (first.equals("SCRIPT")) {
+                    replies.add(tx.eval(words.get(1), 1, words.get(2)));
+                } else if (request.pipelined) {
+                    responses.add(pipeline.sendCommand(command(words)));
+                } else {
+                    replies.add(send(tx, words));
+                }
+            });
+        }
+        if (request.fail.equals("abort")) {
+            throw new AssertionError("on purpose");
+        }
+        if (request.fail.equals("error")) {
+            throw new IllegalStateException("on purpose");
+        }
+        hiding(request, pipeline::sync);
+        responses.forEach(response -> hiding(request, () -> replies.add(response.get())));
+        return replies;
+    }
+
+    /** Only {@code get} uses a client-side cache and a prefix. */
+    private static Object send(UnifiedJedis to, List<String> words) {
+        return words.get(0).equals("GET") ? to.get(words.get(1)) : to.executeCommand(command(words));
+    }
+
+    private static void hiding(Request request, Runnable step) {
+        try {
+            step.run();
+        } catch (RuntimeException e) {
+            if (!request.swallow) {
+                throw e;
+            }
         }
     }
 

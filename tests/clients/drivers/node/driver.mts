@@ -3,7 +3,7 @@ import { on } from "node:events";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { type ChainableCommander, Redis, ReplyError } from "ioredis";
-import { getOrLoad, Quorate, UnknownOutcomeError } from "quorate-ioredis";
+import { getOrLoad, Quorate, runTransaction, UnknownOutcomeError } from "quorate-ioredis";
 
 interface Config {
   nodes: string[];
@@ -13,13 +13,14 @@ interface Config {
   ca?: string;
   resp3?: boolean;
   deadline_ms?: number;
+  prefix?: string;
   plain?: boolean;
   sentinel?: boolean;
 }
 
 /** Each operation has only some of these. */
 interface Request {
-  op: "open" | "call" | "pipeline" | "multi" | "watch" | "script" | "subscribe" | "message" | "start" | "stop" | "load";
+  op: Exclude<keyof Driver, "close">;
   config: Config;
   args: string[];
   commands: string[][];
@@ -31,6 +32,11 @@ interface Request {
   value: string | null;
   ttl_ms: number;
   lease_ms: number;
+  rounds: number;
+  tries: number;
+  swallow: boolean;
+  pipelined: boolean;
+  fail: string;
 }
 
 function logErrors(client: Redis): Redis {
@@ -44,6 +50,7 @@ function connect(config: Config): Redis {
     password: config.password,
     db: config.db,
     tls,
+    keyPrefix: config.prefix,
     protocol: config.resp3 ? 3 : 2,
     lazyConnect: true,
   } as const;
@@ -69,6 +76,7 @@ async function run(batch: ChainableCommander, commands: string[][]) {
 class Driver {
   #client: Redis;
   #subscriber?: Redis;
+  #latest?: Redis;
   #messages?: AsyncIterator<string[]>;
   #scripts: string[] = [];
   #workers: Promise<void>[] = [];
@@ -122,6 +130,41 @@ class Driver {
       return value;
     };
     return Promise.all(Array.from({ length: workers }, () => getOrLoad(this.#client, key, loader, { ttlMs, leaseMs })));
+  }
+
+  async transaction(request: Request) {
+    for (const [first, source] of request.commands) if (first === "SCRIPT") this.#client.defineCommand("step", { lua: source });
+    const results: unknown[] = [];
+    const worker = async () => {
+      for (let round = 0; round < request.rounds; round++) {
+        let calls = 0;
+        results.push(await runTransaction(this.#client, (tx) => this.#steps(request, tx, ++calls === 1), { tries: request.tries }));
+      }
+    };
+    await Promise.all(Array.from({ length: request.workers }, worker));
+    return results;
+  }
+
+  async #steps({ commands, swallow, pipelined, fail }: Request, tx: Redis, isFirst: boolean) {
+    this.#latest = tx;
+    const pipeline = tx.pipeline();
+    const replies: unknown[] = [];
+    const hide = (error: unknown) => swallow || Promise.reject(error);
+    const keep = (reply: Promise<unknown>) => reply.then((value) => replies.push(value), hide);
+    for (const [first, ...rest] of commands) {
+      if (first === "OUTSIDE" || first === "FIRST") {
+        if (isFirst || first === "OUTSIDE") await this.#client.call(rest[0], ...rest.slice(1));
+      } else if (first === "SCRIPT") await keep(Reflect.get(tx, "step").call(tx, 1, rest[1]));
+      else if (pipelined) pipeline.call(first, ...rest);
+      else await keep(first === "GET" ? tx.get(rest[0]) : tx.call(first, ...rest));
+    }
+    for (const [error, reply] of (await pipeline.exec()) ?? []) await keep(error ? Promise.reject(error) : Promise.resolve(reply));
+    if (fail) throw fail === "abort" ? { error: "no Error, on purpose" } : new Error("on purpose");
+    return replies;
+  }
+
+  late({ args: [name, ...args] }: Request) {
+    return this.#latest?.call(name, ...args);
   }
 
   async subscribe({ channel }: Request) {

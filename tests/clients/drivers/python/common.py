@@ -1,7 +1,11 @@
 """What the two Python drivers of tests/clients/packages.py share."""
 
+import importlib.util
 import json
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import quorate
@@ -13,6 +17,8 @@ def connect(config: dict[str, Any], resumable: Any, plain: Any) -> Any:
     options.update(protocol=3 if config.get("resp3") else 2, decode_responses=True)
     if config.get("ca"):
         options.update(ssl=True, ssl_ca_certs=config["ca"])
+    if config.get("cache") and importlib.util.find_spec("redis.cache"):  # redis-py 5.0 has none
+        options.update(cache_config=importlib.import_module("redis.cache").CacheConfig())
     if config.get("sentinel"):
         sentinel: Any = redis.Sentinel if plain is redis.Redis else redis.asyncio.Sentinel
         client = sentinel([(host, int(port)) for host, port in (node.split(":") for node in config["nodes"])]).master_for("mymaster", **options)
@@ -35,6 +41,38 @@ def describe(error: Exception) -> dict[str, str]:
 
 def answer(reply: object) -> None:
     print(json.dumps(reply, default=describe), flush=True)
+
+
+@dataclass
+class Plan:
+    """What the function of a transaction does."""
+
+    commands: list[list[str]]
+    tries: int
+    swallow: bool
+    pipelined: bool
+    fail: str
+    calls: int = 0
+
+    def steps(self, client: Any, tx: Any, pipeline: Any) -> Iterator[tuple[Callable[[], Any], bool]]:
+        """The calls of one try, and whether the result of each is a reply of the transaction."""
+        self.calls += 1
+        for first, *rest in self.commands:
+            if first == "OUTSIDE" or (first == "FIRST" and self.calls == 1):
+                yield partial(send, client, *rest), False
+            elif first == "SCRIPT":
+                yield partial(client.register_script(rest[0]), rest[1:], client=tx), True
+            elif first != "FIRST" and self.pipelined:
+                pipeline.execute_command(first, *rest)
+            elif first != "FIRST":
+                yield partial(send, tx, first, *rest), True
+
+    def hiding(self) -> AbstractContextManager[None]:
+        return suppress(redis.RedisError) if self.swallow else nullcontext()
+
+
+def send(client: Any, *words: str) -> Any:
+    return client.get(words[1]) if words[0] == "GET" else client.execute_command(*words)  # only `get` uses a client-side cache
 
 
 @dataclass

@@ -7,7 +7,7 @@ from typing import Any
 
 import quorate.asyncio
 import redis.asyncio
-from common import Tally, answer, connect, total
+from common import Plan, Tally, answer, connect, total
 
 
 class Driver:
@@ -18,6 +18,7 @@ class Driver:
         self.listeners: list[asyncio.Task[None]] = []
         self.workers: list[asyncio.Task[None]] = []
         self.tallies: list[Tally] = []
+        self.latest: Any = None
         self.is_open, self.is_counting = True, False
 
     async def close(self) -> None:
@@ -59,6 +60,37 @@ class Driver:
             return value
 
         return await asyncio.gather(*(quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000) for _ in range(workers)))
+
+    async def transaction(self, workers: int, rounds: int, **fields: Any) -> object:
+        async def worker() -> list[object]:
+            return [await self.transact(Plan(**fields)) for _ in range(rounds)]
+
+        return [result for results in await asyncio.gather(*(worker() for _ in range(workers))) for result in results]
+
+    async def transact(self, plan: Plan) -> object:
+        async def work(tx: redis.asyncio.Redis) -> list[object]:
+            self.latest, pipeline, replies = tx, tx.pipeline(), []
+            for step, counts in plan.steps(self.client, tx, pipeline):
+                with plan.hiding():
+                    replies += [await step()][:counts]
+            with plan.hiding():
+                replies += await pipeline.execute()
+            if plan.fail == "abort":
+                task.cancel()
+            if plan.fail and not plan.swallow:  # tasks may share the client, and a cancellation meets them at work
+                await asyncio.gather(tx.get("absent"), tx.get("absent"))
+            if plan.fail:
+                raise ValueError("on purpose")
+            return replies
+
+        task = asyncio.create_task(quorate.asyncio.run_transaction(self.client, work, tries=plan.tries))
+        await asyncio.wait([task])
+        if task.cancelled():
+            raise ValueError("cancelled on purpose")
+        return task.result()
+
+    async def late(self, args: list[str]) -> object:
+        return await self.latest.execute_command(*args)
 
     async def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()

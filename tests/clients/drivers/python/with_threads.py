@@ -10,7 +10,7 @@ from typing import Any
 
 import quorate
 import redis
-from common import Tally, answer, connect, total
+from common import Plan, Tally, answer, connect, total
 
 
 def spawn(work: Callable[[Any], None], argument: object) -> threading.Thread:
@@ -26,6 +26,7 @@ class Driver:
         self.messages: queue.Queue[object] = queue.Queue()
         self.workers: list[threading.Thread] = []
         self.tallies: list[Tally] = []
+        self.latest: Any = None
         self.is_open, self.is_counting = True, False
 
     def close(self) -> None:
@@ -71,6 +72,30 @@ class Driver:
         together = threading.Barrier(workers)
         with ThreadPoolExecutor(workers) as threads:
             return list(threads.map(read, range(workers)))
+
+    def transaction(self, workers: int, rounds: int, **fields: Any) -> object:
+        with ThreadPoolExecutor(workers) as threads:
+            return list(threads.map(self.transact, [Plan(**fields) for _ in range(workers * rounds)]))
+
+    def transact(self, plan: Plan) -> object:
+        def work(tx: redis.Redis) -> list[object]:
+            self.latest, pipeline, replies = tx, tx.pipeline(), []
+            for step, counts in plan.steps(self.client, tx, pipeline):
+                with plan.hiding():
+                    replies += [step()][:counts]
+            with plan.hiding():
+                replies += pipeline.execute()
+            if plan.fail:
+                raise KeyboardInterrupt if plan.fail == "abort" else ValueError("on purpose")
+            return replies
+
+        try:
+            return quorate.run_transaction(self.client, work, tries=plan.tries)
+        except KeyboardInterrupt:
+            raise ValueError("interrupted on purpose") from None
+
+    def late(self, args: list[str]) -> object:
+        return self.latest.execute_command(*args)
 
     def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()

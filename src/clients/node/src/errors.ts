@@ -1,0 +1,14 @@
+/** Frameworks recognize their own `disconnect()` by this text of ioredis. */
+export const CLOSED = "Connection is closed.";
+
+/** The command may or may not have run. `TXN STATUS` with `id` tells whether its connection's last step has committed. */
+export class UnknownOutcomeError extends Error {
+  override readonly name = "UnknownOutcomeError";
+
+  constructor(
+    readonly id: string,
+    reason?: string,
+  ) {
+    super(reason ? `the outcome is unknown; ask TXN STATUS ${id} before you repeat a write. Last failure: ${reason}` : CLOSED);
+  }
+}
