@@ -290,3 +290,12 @@ fn the_ordinary_port_stays_without_cluster_mode() {
             .is_some_and(|info| info.contains("\r\ncluster_enabled:0\r\n"))
     );
 }
+
+#[test]
+fn begin_is_refused_because_cluster_clients_would_write_beside_it() {
+    let begun = call(&start(), 1, &["BEGIN"]);
+    assert!(
+        matches!(&begun, Reply::Error(why) if why.contains("Use the client port")),
+        "{begun:?}"
+    );
+}

@@ -122,6 +122,42 @@ fn locks_and_consumer_groups_guard_a_commit() {
 }
 
 #[test]
+fn a_check_of_an_entry_minds_no_other_entry() {
+    play(
+        "
+        a: XGROUP CREATE $z workers 0 MKSTREAM; XADD $z 1-1 job one; XADD $z 2-1 job two -> OK; 1-1; 2-1
+        a: XREADGROUP GROUP workers a STREAMS $z >                      -> …one…two…
+        a: BEGIN; XACKCHECK $z workers a 1-1; INCR $x                   -> OK; OK; 11
+        b: XADD $z 3-1 job three; XREADGROUP GROUP workers b STREAMS $z > -> 3-1; …three…
+        a: COMMIT; XPENDING $z workers                                  -> OK; [2, 2-1, 3-1, …
+        a: BEGIN; XACKCHECK $z workers a 2-1; XACKCHECK $z workers a 2-1 -> OK; OK; (error) NOTPENDING…
+        a: ROLLBACK                                                     -> OK
+        a: BEGIN; XACKCHECK $z workers a 2-1; XPENDING $z workers; ROLLBACK -> OK; OK; [1, 3-1, 3-1, …; OK
+        a: BEGIN; XACKCHECK $z workers a 2-1; INCR $x                   -> OK; OK; 12
+        b: XCLAIM $z workers b 0 2-1 JUSTID                             -> [2-1]
+        a: COMMIT; GET $x                                               -> (error) CONFLICT the key '$z' …; 11
+    ",
+    );
+}
+
+#[test]
+fn a_check_of_a_lock_minds_its_loss_but_no_renewal() {
+    let [mut a, mut b] = [0, 1].map(|node| Client::at(&CLUSTER, node));
+    let [lock, x, y] = keys_on(&CLUSTER, [0, 1, 2]);
+    let token = b.run(&format!("LOCK {lock} me 100000"));
+    let guarded = format!("BEGIN; LOCKCHECK {lock} {token}; INCR {x}");
+    assert_eq!(a.run(&guarded), "OK; OK; 1");
+    b.run(&format!("LOCKRENEW {lock} me 200000"));
+    assert_eq!(a.run("COMMIT"), "OK");
+    assert_eq!(a.run(&guarded), "OK; OK; 2");
+    b.run(&format!("UNLOCK {lock} me; SET {y} later"));
+    check(
+        &a.run(&format!("GET {y}")),
+        &format!("(error) CONFLICT the key '{lock}' …"),
+    );
+}
+
+#[test]
 fn a_repeated_commit_takes_effect_once() {
     for (session, shards) in [(0xb1, [1, 1, 1]), (0xb2, [0, 1, 2])] {
         let [x, y, _] = keys_on(&CLUSTER, shards);
@@ -214,7 +250,19 @@ fn a_transaction_has_limits_of_time_keys_and_memory() {
         &replies,
         "OK; 8000001; …(error) ERR a transaction may have … bytes…nothing was committed…",
     );
-    admin.run("CONFIG SET transaction-time-limit 50");
+    let large: Vec<String> = (0..12).map(|key| format!("APPEND large:{key} x")).collect();
+    admin.run(
+        &large
+            .join("; ")
+            .replace("APPEND", "SETRANGE")
+            .replace(" x", " 8000000 x"),
+    );
+    let replies = client.run(&format!("BEGIN; {}; ROLLBACK", large.join("; ")));
+    check(
+        &replies,
+        "OK; 8000002; …(error) ERR a transaction may have … bytes…",
+    );
+    admin.run("FLUSHALL; CONFIG SET transaction-time-limit 50");
     client.run("BEGIN; SET late 1");
     eventually("it fails", SOON, || {
         admin.run("CLIENT LIST").contains("txn=failed").then_some(())
@@ -232,7 +280,9 @@ fn rights_count_for_each_command_and_at_the_commit() {
         a: ACL SETUSER clerk reset on nopass +@all ~$x -> OK
         b: AUTH clerk any; BEGIN; INCR $x              -> OK; OK; 11
         b: GET $y; COMMIT                              -> (error) NOPERM…; (error) EXECABORT …NOPERM…
-        b: BEGIN; INCR $x; COMMIT                      -> OK; 11; OK
+        b: BEGIN; INCR $x                              -> OK; 11
+        a: ACL SETUSER other on >$y                    -> OK
+        b: COMMIT                                      -> OK
         b: BEGIN; INCR $x                              -> OK; 12
         a: ACL SETUSER clerk resetkeys ~$y             -> OK
         b: COMMIT                                      -> (error) ABORTED …rights have changed…

@@ -126,7 +126,7 @@ impl Begun {
     /// Whether its commands were checked against other rights than those of this account.
     pub(super) fn has_other_rights(&self, now: &Arc<Account>) -> bool {
         self.as_open()
-            .is_some_and(|open| !now.is_unrestricted && !Arc::ptr_eq(&open.account, now))
+            .is_some_and(|open| !now.is_unrestricted && open.account.user.selectors != now.user.selectors)
     }
 
     /// Makes it fail, unless it has failed for an earlier reason.

@@ -64,6 +64,8 @@ impl Session {
     pub(super) fn begin(&mut self) -> Reply {
         let refusal = if !self.node.knows_interactive() {
             format!("ERR {NOT_FINAL}")
+        } else if self.state.in_cluster_mode {
+            "ERR BEGIN is not allowed at the cluster port, whose clients spread commands over several connections. Use the client port".into()
         } else if self.transaction.has_watched() {
             "ERR BEGIN is not allowed after WATCH. It watches all keys that the transaction uses".into()
         } else {
@@ -183,8 +185,13 @@ impl Session {
         match failure {
             Failure::Conflict(key) => {
                 let name = shown(&key[..key.len().min(SHOWN_BYTES)]);
+                let hint = if self.transaction.watching().is_too_slow() {
+                    ". On a hot key, it must commit within watch-turn-limit"
+                } else {
+                    ""
+                };
                 Reply::err(format!(
-                    "CONFLICT the key '{name}' was changed by another client, or has expired. {advice}"
+                    "CONFLICT the key '{name}' was changed by another client, or has expired. {advice}{hint}"
                 ))
             }
             Failure::AllKeys => not_allowed("a command on all keys"),

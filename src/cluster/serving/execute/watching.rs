@@ -298,6 +298,12 @@ impl Watching {
         state.abandoned = Some(ended);
     }
 
+    /// Whether it takes no turns for a while, because it has kept one for too long.
+    #[must_use]
+    pub fn is_too_slow(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| state.is_paused())
+    }
+
     #[must_use]
     pub fn has_turn(&self) -> bool {
         let mut tries = self.0.iter().flat_map(|state| [&state.current, &state.abandoned]);

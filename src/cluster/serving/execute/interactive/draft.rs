@@ -20,6 +20,8 @@ pub struct Draft {
     /// The values as the transaction sees them.
     values: BTreeMap<Bytes, Held>,
     effects: Effects,
+    /// `LOCKCHECK` and `XACKCHECK` of keys that it hasn't read. They are left to the commit.
+    checks: Vec<Command>,
     published: Vec<Publication>,
     /// When its first write ran, and its last command.
     first_time: Option<Millis>,
@@ -48,6 +50,7 @@ impl Draft {
             read: BTreeMap::new(),
             values: BTreeMap::new(),
             effects: Effects::default(),
+            checks: Vec::new(),
             published: Vec::new(),
             first_time: None,
             last_time: 0,
@@ -70,7 +73,7 @@ impl Draft {
     /// Whether its commit has any effect.
     #[must_use]
     pub fn has_effects(&self) -> bool {
-        !self.effects.is_empty() || !self.published.is_empty()
+        !self.effects.is_empty() || !self.published.is_empty() || self.checks.iter().any(Command::is_write)
     }
 
     /// Adds a message to its commit.
@@ -81,6 +84,31 @@ impl Draft {
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.read.contains_key(key)
+    }
+
+    /// The number of its keys and checks.
+    pub(super) fn uses(&self) -> usize {
+        self.read.len() + self.checks.len()
+    }
+
+    /// Whether an earlier `XACKCHECK` has acknowledged the same entry.
+    pub(super) fn has_acknowledged(&self, check: &Command) -> bool {
+        let entry = check.acknowledges();
+        entry.is_some() && self.checks.iter().any(|earlier| earlier.acknowledges() == entry)
+    }
+
+    pub(super) fn defer(&mut self, check: Command) {
+        self.bytes += check.weight() + TXN_COMMAND_BYTES;
+        self.checks.push(check);
+    }
+
+    /// Takes back a check of one of these keys. Returns it with its key.
+    pub(super) fn take_check_of(&mut self, keys: &[Bytes]) -> Option<(Command, Bytes)> {
+        let key_of = |check: &Command| check.requires()?.key().filter(|key| keys.contains(key)).cloned();
+        let (at, key) = (0..)
+            .zip(&self.checks)
+            .find_map(|(at, check)| Some((at, key_of(check)?)))?;
+        Some((self.checks.remove(at), key))
     }
 
     /// Adds a key that was read. Its value takes so many `bytes` here.
@@ -95,9 +123,12 @@ impl Draft {
         self.read.insert(key, read);
     }
 
-    /// That no key has changed.
+    /// That no key has changed, and that its checks hold.
     pub(super) fn conditions(&self) -> Vec<Condition> {
-        self.read.values().map(|read| read.condition.clone()).collect()
+        let of_keys = self.read.values().map(|read| read.condition.clone());
+        of_keys
+            .chain(self.checks.iter().filter_map(Command::requires))
+            .collect()
     }
 
     /// The time for a command on these keys, if the clock shows `now`. The `fresh` ones were just found alive.
@@ -170,6 +201,7 @@ impl Draft {
         let conditions = self.conditions().into_iter().filter(is_checked).collect();
         let time = self.first_time.unwrap_or_default();
         let (mut commands, _) = std::mem::take(&mut self.effects).commit_of(value_of, rules, time);
+        commands.extend(self.checks.iter().filter(|check| check.is_write()).cloned());
         let messages = Publication::messages(std::mem::take(&mut self.published), events);
         if !messages.is_empty() {
             let key = self.keys().next().cloned().unwrap_or_default();

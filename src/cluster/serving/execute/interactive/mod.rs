@@ -10,6 +10,9 @@
 //! each further key. So no reply shows values that didn't exist together, and a transaction without effects is serialized at that moment,
 //! without any check. One with effects is serialized at its commit, which finds all its keys unchanged, as that of a `WATCH` does.
 //!
+//! `LOCKCHECK` and `XACKCHECK` don't read their key, which every renewal of the lock and every other consumer would change. Their own
+//! conditions take the place of the key's. Only if the transaction uses that key later, they run on its value first.
+//!
 //! Unlike in a script, time goes on between the commands. A TTL would otherwise count from before its command was sent, and a lock could
 //! end earlier than its holder knows.
 
@@ -35,7 +38,7 @@ use super::watching::Watching;
 use quorate_base::limits::DRAFT_KEYS_MAX;
 use quorate_base::{Error, Events, Reply, RequestId, RetryReason};
 use quorate_host::{BoxFuture, random_u64};
-use quorate_machine::Command;
+use quorate_machine::{Command, Condition};
 use quorate_script::Left;
 use quorate_txn::{Optimistic, Outcome};
 
@@ -76,15 +79,36 @@ impl Drafts {
     ) -> BoxFuture<'a, Result<Reply, Failure>> {
         Box::pin(async move {
             let mut keys = Optimistic::keys(slice::from_ref(command)).ok_or(Failure::AllKeys)?;
-            let ran = self
-                .run_until_done(context, (draft, watching), command, &mut keys)
-                .await;
+            let ran = match command.requires() {
+                Some(required) if !keys.iter().any(|key| draft.has(key)) => {
+                    self.defer(context, draft, command, required).await
+                }
+                _ => {
+                    self.run_until_done(context, (draft, watching), command, &mut keys)
+                        .await
+                }
+            };
             if let Err(Failure::Conflict(key)) = &ran {
                 self.executor.conflicts.note_outdated(key);
                 watching.note_lost(draft.keys().chain(&keys));
             }
             ran
         })
+    }
+
+    async fn defer(
+        &self,
+        context: &Context,
+        draft: &mut Draft,
+        check: &Command,
+        required: Condition,
+    ) -> Result<Reply, Failure> {
+        fit(draft, 1)?;
+        if draft.has_acknowledged(check) || !self.reads.check(context, draft, required).await? {
+            return Ok(check.unmet());
+        }
+        draft.defer(check.clone());
+        Ok(Reply::ok())
     }
 
     /// A script runs again whenever it has found a key that the draft lacks, with the same random numbers and, if possible, the same time.
@@ -99,6 +123,7 @@ impl Drafts {
         let (time, seed, mut script_time) = (&self.reads.time, random_u64(), None);
         while Instant::now() < draft.deadline {
             let fresh = self.read_missing(context, draft, watching, keys).await?;
+            let deferred = draft.take_check_of(keys);
             time.sure().await;
             let clock = time.now().saturating_sub(time.lag_of(keys).unwrap_or(0));
             let now = draft.time_for(keys, &fresh, clock).map_err(Failure::Conflict)?;
@@ -110,13 +135,25 @@ impl Drafts {
                 now,
                 script_time,
             );
-            let mut results = self.runner.run_given(context, command, seed, values).await?;
+            let mut results = self
+                .runner
+                .run_given(
+                    context,
+                    deferred.as_ref().map_or(command, |(check, _)| check),
+                    seed,
+                    values,
+                )
+                .await?;
             let changes;
             (changes, script_time) = *results.uncommitted.unwrap_or_default();
             match results.done.pop() {
                 Some((Done::Ran(mut ran), _)) => {
                     draft.add(changes, now, script_time);
-                    return Ok(ran.replies.pop().unwrap_or(Reply::Nil));
+                    match (ran.replies.pop().unwrap_or(Reply::Nil), deferred) {
+                        (reply, None) => return Ok(reply),
+                        (Reply::Error(_), Some((_, key))) => return Err(Failure::Conflict(key)),
+                        _ => {}
+                    }
                 }
                 Some((Done::Left(Left::Unread), found)) if !found.is_empty() => keys.extend(found),
                 other => return Err(self.failure_of(other.as_ref().map(|(done, _)| done))),
@@ -148,10 +185,7 @@ impl Drafts {
         keys: &[Bytes],
     ) -> Result<Vec<Bytes>, Failure> {
         let missing: BTreeSet<&Bytes> = keys.iter().filter(|key| !draft.has(key)).collect();
-        if draft.keys().len() + missing.len() > DRAFT_KEYS_MAX {
-            let why = format!("a transaction may use {DRAFT_KEYS_MAX} keys at the most after BEGIN");
-            return Err(Error::Invalid(why).into());
-        }
+        fit(draft, missing.len())?;
         let missing: Vec<Bytes> = missing.into_iter().cloned().collect();
         if !missing.is_empty() {
             let turns = &self.executor.key_turns;
@@ -211,6 +245,15 @@ impl Drafts {
             }
         })
     }
+}
+
+/// Fails if the draft has no room for so many more keys or checks.
+fn fit(draft: &Draft, more: usize) -> Result<(), Error> {
+    if draft.uses() + more > DRAFT_KEYS_MAX {
+        let why = format!("a transaction may use {DRAFT_KEYS_MAX} keys at the most after BEGIN");
+        return Err(Error::Invalid(why));
+    }
+    Ok(())
 }
 
 /// The error for a commit that a shard has refused as a whole.

@@ -49,7 +49,7 @@ impl DraftReads {
         draft: &mut Draft,
         keys: &[Bytes],
     ) -> std::result::Result<Vec<Condition>, Failure> {
-        let (router, is_first) = (&self.planner.router, draft.keys().len() == 0);
+        let (router, is_first) = (&self.planner.router, draft.uses() == 0);
         if is_first {
             draft.moment = Moment::now(router);
         }
@@ -81,11 +81,35 @@ impl DraftReads {
         }
     }
 
+    /// Whether the condition of a check holds now. If so, that is the draft's new moment.
+    pub(super) async fn check(
+        &self,
+        context: &Context,
+        draft: &mut Draft,
+        required: Condition,
+    ) -> std::result::Result<bool, Failure> {
+        let (moment, required) = (Moment::now(&self.planner.router), [required]);
+        // By itself first: like the keys, it must have held before the moment at which all are found to hold.
+        if !self.plans.hold(context, &required).await? {
+            return Ok(false);
+        }
+        if draft.uses() == 0 {
+            draft.moment = moment;
+        } else if let Some(key) = self.advance(context, draft, &required).await? {
+            return Err(Failure::Conflict(key));
+        }
+        Ok(true)
+    }
+
     fn add(&self, draft: &mut Draft, fetched: ByKey) {
         for (key, fetched) in fetched {
             let mut bytes = weight_of(&fetched.0);
-            if bytes > SMALL_VALUES_BYTES as usize && self.planner.has_replica_of(&key) {
-                // It is shared with that replica, and a write copies only a part.
+            let is_string = fetched
+                .0
+                .as_ref()
+                .is_some_and(|(value, _)| value.view().type_name() == "string");
+            if bytes > SMALL_VALUES_BYTES as usize && !is_string && self.planner.has_replica_of(&key) {
+                // It is shared with that replica. A write copies only a part of a collection, but may copy all of a string.
                 bytes = SMALL_VALUES_BYTES as usize;
             }
             draft.hold(key, fetched, bytes);
