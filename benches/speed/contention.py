@@ -1,4 +1,4 @@
-"""Measures transfers between few accounts: by WATCH with and without turns, by a script, and under locks.
+"""Measures transfers between few accounts: by WATCH with and without turns, with conditions, after BEGIN, by a script, and under locks.
 
     python3 -m benches.speed.contention target/release/quorate
 
@@ -34,6 +34,8 @@ class Teller:
     async def receive(self) -> Reply:
         line = (await self.reader.readuntil(b"\r\n")).decode()
         kind, rest = line[0], line[1:-2]
+        if line.startswith("-CONFLICT"):
+            return None
         if kind == "-":
             raise RuntimeError(rest)
         if kind in "+:":
@@ -64,6 +66,19 @@ class Teller:
         await self.call(f"WATCH {source} {target}")
         return await self.call("MULTI", *await self.writes(source, target), "EXEC")
 
+    async def conditional(self, source: str, target: str) -> Reply:
+        first, second = await self.balances(source, target)
+        writes = [f"SET {source} {first - 1}", f"SET {target} {second + 1}"]
+        return await self.call("MULTI", *writes, f"EXEC IFEQ {source} {first} IFEQ {target} {second}")
+
+    async def interactive(self, source: str, target: str) -> Reply:
+        """Wait for each reply, as a client library does."""
+        await self.call("BEGIN")
+        if isinstance(balances := await self.call(f"MGET {source} {target}"), list):
+            await self.call(f"SET {source} {int(str(balances[0])) - 1}")
+            await self.call(f"SET {target} {int(str(balances[1])) + 1}")
+        return await self.call("COMMIT")
+
     async def scripted(self, source: str, target: str) -> Reply:
         return await self.call(f"EVAL {SCRIPT} 2 {source} {target}")
 
@@ -79,6 +94,8 @@ Way = Callable[[Teller, str, str], Awaitable[Reply]]
 WAYS: dict[str, tuple[Way, int]] = {
     "`WATCH`": (Teller.watched, 100),
     "`WATCH` without turns": (Teller.watched, 0),
+    "conditions": (Teller.conditional, 100),
+    "`BEGIN`": (Teller.interactive, 100),
     "a script": (Teller.scripted, 100),
     "two locks": (Teller.locked, 100),
 }
