@@ -14,7 +14,7 @@ use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::time::Instant;
 
 use self::Release::{ByCommand, ByScript, InTransaction};
-use self::Way::{Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Watch, WatchOther};
+use self::Way::{Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Touch, Watch, WatchOther};
 use crate::client::{Client, Sent, command, text};
 use crate::history::Shared as History;
 use crate::profile::{Profile, Scenario};
@@ -37,6 +37,8 @@ pub enum Way {
     Script,
     /// Two commands, one after the other.
     Plain,
+    /// Writes only the later account, so a turn on the other one doesn't hold it up.
+    Touch,
     /// The owner keeps its name.
     Lock(Release),
     /// Takes the only element of a list, and puts it back.
@@ -68,6 +70,7 @@ pub const MIXTURES: &[&[Way]] = &[
     &[Watch, SlowWatch],
     &[Begin],
     &[Begin, Watch, Script, Plain],
+    &[Begin, Touch],
 ];
 const CLIENTS: usize = 32;
 /// A measurement ends when the median client has so many commits, or after the longest time. With few keys, it outlasts the losses by
@@ -169,6 +172,7 @@ impl Link {
                 self.run(&format!("DECR {from}")).await;
                 format!("INCR {to}")
             }
+            Touch => format!("INCRBY {} 0", from.max(to)),
             Lock(release) => {
                 let token = self.run(&format!("LOCK {lock} {owner} 30000 WAIT 0")).await;
                 match release {
@@ -197,10 +201,15 @@ struct Measured {
     rate: f64,
 }
 
-fn median(commits: &[usize]) -> usize {
-    let mut sorted = commits.to_vec();
+/// The commits of the slowest client, and of the median one. Those that only [`Touch`] don't count, since they wait in fewer queues.
+fn least_and_median(commits: &[usize], ways: &[Way]) -> (usize, usize) {
+    let counted = commits
+        .iter()
+        .zip(ways.iter().cycle())
+        .filter(|(_, way)| **way != Touch);
+    let mut sorted: Vec<usize> = counted.map(|(commits, _)| *commits).collect();
     sorted.sort_unstable();
-    sorted[sorted.len() / 2]
+    (sorted[0], sorted[sorted.len() / 2])
 }
 
 /// A client that is alone takes the ways in turn. Otherwise each keeps to one.
@@ -229,7 +238,8 @@ async fn measure(links: &mut [Link], ways: &[Way], keys: usize) -> Measured {
             }
             commits.borrow_mut()[client] += usize::from(is_done && took.borrow().is_none());
             let is_long_enough = keys > clients || began.elapsed() >= SHORTEST;
-            if median(&commits.borrow()) >= COMMITS && is_long_enough || began.elapsed() >= LONGEST {
+            let (_, median) = least_and_median(&commits.borrow(), ways);
+            if median >= COMMITS && is_long_enough || began.elapsed() >= LONGEST {
                 took.borrow_mut().get_or_insert(began.elapsed());
             }
         }
@@ -287,11 +297,8 @@ async fn contend(ways: &[Way], history: History) {
         let row =
             format!("{ways:?} on {keys} keys: {rate:.0} a second, {alone:.0} alone, by client {commits:?}");
         history.tell(|| row.clone());
-        let least = commits.iter().min().expect("there are clients");
-        assert!(
-            *least > 0 && 4 * least >= median(&commits),
-            "a client starves: {row}"
-        );
+        let (least, median) = least_and_median(&commits, ways);
+        assert!(least > 0 && 4 * least >= median, "a client starves: {row}");
         assert!(3.0 * rate >= alone, "contention collapses: {row}");
     }
     watch_beside_aborts(&mut links[0]).await;

@@ -185,7 +185,7 @@ hunts! {
         doubt_taken_for_loss: 9, "a conflict is invented";
         retries_queue_again: 12, "a client starves";
         waiters_spoil_turns: 13, "a client starves";
-        turns_never_widen: 14, "a client starves" | "contention collapses";
+        turns_never_widen: 16, "a client starves";
     }
     OF_SHRINKING {
         joint_configuration_skipped: 0, STALE;
