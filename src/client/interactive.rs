@@ -7,13 +7,12 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use super::calls::backoff::Backoff;
-use super::calls::is_cut_off;
+use super::calls::{is_cut_off, may_retry};
 use super::connection::Connection;
 use super::reply::error_of;
 use super::transaction::span;
 use super::{Client, FromReply, Request, Value};
 use crate::error::{Error, Result};
-use quorate_base::ErrorKind;
 
 /// Sends the commands of one run of a [`Client::interactive`].
 ///
@@ -35,14 +34,6 @@ struct Run {
     sent: Vec<Request>,
 }
 
-/// Whether an error reply says that nothing was committed, and that another run may succeed.
-fn is_setback(text: &[u8]) -> bool {
-    matches!(
-        ErrorKind::of(&String::from_utf8_lossy(text)),
-        ErrorKind::Conflict | ErrorKind::Temporary
-    )
-}
-
 impl Run {
     /// The last reply, or the first that is an error. `None` if the connection has broken.
     async fn exchange(&mut self, client: &Client, requests: &[&Request], deadline: Instant) -> Option<Value> {
@@ -58,9 +49,10 @@ impl Run {
             self.connection = Some(connection);
         }
         if let Value::Error(text) = &reply
-            && is_setback(text)
+            && let error = error_of(text)
+            && (matches!(error, Error::Aborted(_)) || may_retry(&error))
         {
-            self.setback.get_or_insert_with(|| error_of(text));
+            self.setback.get_or_insert(error);
         }
         Some(reply)
     }
