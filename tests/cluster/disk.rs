@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use test_support::admin_port::admin;
 use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
@@ -11,10 +12,13 @@ use test_support::wire::{Client, words};
 
 const KEYS: usize = 200;
 const VALUE_BYTES: usize = 1024;
-/// 600 × 200 × 1 KiB: 120 MB of writes over 200 KB of data.
-const ROUNDS: usize = 600;
-/// How many bytes a node's directory may have on disk, once the snapshots that are due are written.
-const BOUND: u64 = 60 << 20;
+/// 750 × 200 × 1 KiB: 150 MB of writes over 200 KB of data.
+const ROUNDS: usize = 750;
+/// The writer waits while the logs of a node have more bytes. A group writes two snapshots a second at the most, so their size would
+/// otherwise depend on the machine's speed.
+const LOGS: u64 = 6 << 20;
+/// How many bytes a node's directory may have on disk at any time: twice its logs, and about 50 MB of slack and spare segments.
+const BOUND: u64 = 72 << 20;
 
 fn value(i: usize, round: usize) -> String {
     format!("{:>VALUE_BYTES$}", format!("{i}/{round}"))
@@ -51,11 +55,24 @@ fn check(client: &mut Client) {
     }
 }
 
-fn await_bound(nodes: &Nodes) {
-    eventually("disk use is bounded", Duration::from_secs(10), || {
-        let is_bounded = |node| (1..BOUND).contains(&disk_use(&nodes.node_dir(node)));
-        NODES.into_iter().all(is_bounded).then_some(())
-    });
+fn check_bound(nodes: &Nodes) {
+    for node in NODES {
+        let bytes = disk_use(&nodes.node_dir(node));
+        assert!(
+            (1..BOUND).contains(&bytes),
+            "node {node} has {bytes} bytes on disk, {BOUND} are allowed"
+        );
+        eventually("snapshots replace the logs", Duration::from_secs(10), || {
+            let (_, metrics) = admin(nodes, node, "/metrics");
+            let logs = metrics
+                .lines()
+                .filter(|line| line.starts_with("quorate_log_size_bytes{"));
+            let logs: Vec<u64> = logs
+                .filter_map(|line| line.rsplit(' ').next()?.parse().ok())
+                .collect();
+            (!logs.is_empty() && logs.iter().sum::<u64>() <= LOGS).then_some(())
+        });
+    }
 }
 
 #[test]
@@ -70,9 +87,8 @@ fn disk_use_stays_bounded_under_overwrites() {
     let mut client = nodes.client(1);
     for round in 0..ROUNDS {
         overwrite(&mut client, round);
-        // A group writes two snapshots a second at the most, so the peak in between depends on the machine's speed.
         if round % 10 == 9 {
-            await_bound(&nodes);
+            check_bound(&nodes);
         }
     }
     check(&mut client);
@@ -81,5 +97,5 @@ fn disk_use_stays_bounded_under_overwrites() {
     for node in NODES {
         check(&mut nodes.client(node));
     }
-    await_bound(&nodes);
+    check_bound(&nodes);
 }
