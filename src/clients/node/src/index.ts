@@ -1,15 +1,21 @@
 import * as net from "node:net";
 import * as tls from "node:tls";
-import { AbstractConnector, Redis, type RedisOptions } from "ioredis";
+import { AbstractConnector, type Command, Redis, type RedisOptions } from "ioredis";
 import { Cluster, split } from "./cluster";
 import { CLOSED, UnknownOutcomeError } from "./errors";
+import type { Route } from "./link";
+import { Queues } from "./queues";
 import { ResumableSocket } from "./socket";
+import { ReadTimeouts } from "./timeouts";
 import { type TransactionOptions, transact } from "./transaction";
+import { parseUrl } from "./url";
 
 export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
 export { type TransactionOptions, UnknownOutcomeError };
 
-/** The deadline replaces the timeouts of ioredis, which would fire during a failover. */
+const TIMER_MS_MAX = 2 ** 31 - 1;
+
+/** The timeouts of ioredis would end writes during a failover. The deadline and `ReadTimeouts` replace them. */
 const FIXED = {
   connectTimeout: 0,
   commandTimeout: undefined,
@@ -21,12 +27,15 @@ const FIXED = {
 export interface QuorateOptions extends RedisOptions {
   /** For how many milliseconds a connection tries to fail over. The default is 30000. */
   deadline?: number;
+  /** After how many milliseconds a call that has only reads fails. It never ends a write. There is no default. */
+  commandTimeout?: number;
 }
 
 interface Binding {
   client: Redis;
-  cluster: Cluster;
-  deadline: number;
+  route: Route;
+  queues: Queues;
+  commandTimeout?: number;
 }
 
 /** By a client's options, since ioredis tells a connector nothing else. */
@@ -47,25 +56,15 @@ function dial(address: string, options: RedisOptions): net.Socket {
   });
 }
 
-function open({ client, cluster, deadline }: Binding): ResumableSocket {
-  let lastSent: ReturnType<Redis["commandQueue"]["peekBack"]>;
-  return new ResumableSocket(cluster, deadline, {
-    dial: (address) => dial(address, client.options),
-    onStep() {
-      lastSent = client.commandQueue.peekBack();
-    },
-    onGiveUp(id, reason) {
-      // ioredis would send these again in its next session.
-      if (id && lastSent) {
-        const count = client.commandQueue.toArray().indexOf(lastSent) + 1;
-        for (let i = 0; i < count; i++) client.commandQueue.shift()?.command.reject(new UnknownOutcomeError(id, reason));
-      }
-      if (reason) {
-        const error = new Error(reason);
-        client.recoverFromFatalError(error, error, { offlineQueue: client.options.maxRetriesPerRequest !== null });
-      }
-    },
-  });
+/** As in ioredis, what a URL says comes before the options. But `rediss:` keeps the settings for TLS. */
+function resolve(target: string | readonly string[], options: QuorateOptions): [readonly string[], QuorateOptions] {
+  if (typeof target !== "string") return [target, options];
+  const url = parseUrl(target);
+  return [url.nodes, { ...options, ...url.options, ...(options.tls && { tls: options.tls }) }];
+}
+
+function socketOf({ stream }: Redis): ResumableSocket | undefined {
+  return stream instanceof ResumableSocket && !stream.destroyed ? stream : undefined;
 }
 
 class Connector extends AbstractConnector {
@@ -80,7 +79,8 @@ class Connector extends AbstractConnector {
     this.connecting = true;
     await Promise.resolve(); // the client's constructor may still be running
     if (!this.connecting) throw new Error(CLOSED);
-    this.stream = open(bindingOf(this.#options)) as unknown as net.Socket;
+    const { route, queues } = bindingOf(this.#options);
+    this.stream = new ResumableSocket(route, queues) as unknown as net.Socket;
     return this.stream;
   }
 
@@ -92,21 +92,37 @@ class Connector extends AbstractConnector {
 
 /** An ioredis client that fails over between the nodes of a Quorate cluster, and runs each write once. */
 export class Quorate extends Redis {
-  /** @param nodes Each as "host:port". */
-  constructor(nodes: readonly string[], options: QuorateOptions = {}) {
+  /** @internal Not #private, which would fail behind a Proxy. */
+  private readonly readTimeouts?: ReadTimeouts;
+
+  /** @param target The nodes, each as "host:port", or a URL such as "redis://user:password@h1:7001,h2:7002/3". */
+  constructor(target: string | readonly string[], settings: QuorateOptions = {}) {
+    const [nodes, options] = resolve(target, settings);
     const cluster = new Cluster(nodes);
-    const { deadline = 30_000 } = options;
+    const { deadline = 30_000, commandTimeout } = options;
     if (!(deadline > 0)) throw new RangeError(`deadline is ${deadline}: give a positive number of milliseconds`);
     if (options.sentinels || options.path) throw new TypeError("a Quorate client connects to its nodes: leave out sentinels and path");
-    super({ ...(options as object), ...split(nodes[0]), ...FIXED, Connector });
-    bindings.set(this.options, { client: this, cluster, deadline });
+    const hasTimeout = typeof commandTimeout === "number" && commandTimeout > 0 && commandTimeout <= TIMER_MS_MAX;
+    // An automatic pipeline would make a read wait for the writes beside it.
+    super({ ...(options as object), ...split(nodes[0]), ...FIXED, ...(hasTimeout && { enableAutoPipelining: false }), Connector });
+    const route = { cluster, deadline, dial: (address: string) => dial(address, this.options) };
+    bindings.set(this.options, { client: this, route, queues: new Queues(this, deadline), commandTimeout });
+    if (hasTimeout) this.readTimeouts = new ReadTimeouts(commandTimeout, () => socketOf(this)?.distrustNode());
+  }
+
+  /** @internal */
+  override sendCommand(command: Command, pipeline?: Parameters<Redis["sendCommand"]>[1]): unknown {
+    this.readTimeouts?.watch(command, pipeline);
+    const result = super.sendCommand(command, pipeline);
+    if (command.name === "quit") socketOf(this)?.expectClose(this.options.disconnectTimeout ?? 0);
+    return result;
   }
 
   /** @internal Users see the inherited signature, which differs between versions of ioredis. */
   override duplicate(override?: QuorateOptions): never {
-    const { cluster } = bindingOf(this.options);
-    const copy = new Quorate(cluster.given, { ...this.options, ...override });
-    bindingOf(copy.options).cluster = cluster;
+    const { route, commandTimeout } = bindingOf(this.options);
+    const copy = new Quorate(route.cluster.given, { ...this.options, commandTimeout, ...override });
+    bindingOf(copy.options).route.cluster = route.cluster;
     return copy as never;
   }
 }

@@ -1,28 +1,35 @@
 import { randomBytes } from "node:crypto";
-import type { Socket } from "node:net";
 import { Duplex } from "node:stream";
-import type { Cluster } from "./cluster";
-import { Bytes, type Frame, Frames, message } from "./frames";
+import { abandon, FORGET_MS } from "./abandon";
+import { firstBlocking, firstWrite } from "./commands";
+import { Bytes, type Frame } from "./frames";
+import { Hold, holdsBefore, waiters } from "./holds";
+import { Link, PAUSE_MS, PIECE_BYTES, type Route, type Step } from "./link";
 
-const SILENCE_MS = 3000;
-const PAUSE_MS = 100;
-const PIECE_BYTES = 512 << 10;
 const QUIT: Buffer = Buffer.from("*1\r\n$4\r\nQUIT\r\n");
 const EMPTY: Buffer = Buffer.alloc(0);
+const HELD = "an abandoned write of this process may still run, and no node has settled it; later writes were not sent";
+
+export interface Ending {
+  /** The open step, if its outcome is unknown. */
+  id?: string;
+  /** Missing if the library itself has closed the socket. */
+  reason?: string;
+  /** No node has ever answered, and no address has one. */
+  isRefused?: boolean;
+}
 
 export interface Owner {
-  dial(address: string): Socket;
   /** Whatever has been written so far may reach a node from now on. */
   onStep(): void;
-  /** No more replies will come. `id` is there if the outcome is unknown, and `reason` unless the library itself has closed the socket. */
-  onGiveUp(id?: string, reason?: string): void;
+  /** No more replies will come. */
+  onGiveUp(ending: Ending): void;
 }
 
 /** The client's side of Quorate's docs/resumable.md, with what ioredis needs of a `net.Socket`. */
 export class ResumableSocket extends Duplex {
   connecting = true;
-  readonly #cluster: Cluster;
-  readonly #deadline: number;
+  readonly #route: Route;
   readonly #owner: Owner;
   readonly #session = randomBytes(16).toString("hex");
   readonly #sent = new Bytes();
@@ -31,41 +38,63 @@ export class ResumableSocket extends Duplex {
   #text = "";
   #number = 1;
   #state = EMPTY;
+  /** The cluster that has the session. Empty until a node has greeted. */
+  #clusterId = "";
   #address: string;
-  #tcp?: Socket;
+  #link?: Link;
   #phase: "greeting" | "resuming" | "stepping" | "gathering" | "idle" | "quitting" | "ended" = "greeting";
+  /** A step that may run commands of `#sent` is open. That stays so during a failover. */
+  #isOpen = false;
   /** Since the last DONE. */
   #failures = 0;
   #failedAt = 0;
-  #reason?: string;
+  /** The latest failures in a row that were no silence. */
+  #refusals = 0;
+  #ending: Ending = {};
+  #mayAbandon = true;
   #pause?: NodeJS.Timeout;
+  /** Keeps back other connections' writes while this one closes. */
+  #hold?: Hold;
+  /** The deadline of a write that waits for other connections' holds. */
+  #heldLimit?: NodeJS.Timeout;
   #keepsProcessAlive = true;
 
-  constructor(cluster: Cluster, deadline: number, owner: Owner) {
+  constructor(route: Route, owner: Owner) {
     super({ decodeStrings: false });
-    this.#cluster = cluster;
-    this.#deadline = deadline;
+    this.#route = route;
     this.#owner = owner;
-    this.#address = cluster.workedLast;
+    this.#address = route.cluster.preferred;
     this.#pause = setTimeout(() => this.#dial());
   }
 
-  // The owner sets these two for each TCP connection.
+  // The route sets these two for each TCP connection.
   setNoDelay = () => this;
   setKeepAlive = () => this;
 
   ref(): this {
     this.#keepsProcessAlive = true;
-    this.#tcp?.ref();
+    this.#link?.keepProcessAlive(true);
     this.#pause?.ref();
     return this;
   }
 
   unref(): this {
     this.#keepsProcessAlive = false;
-    this.#tcp?.unref();
+    this.#link?.keepProcessAlive(false);
     this.#pause?.unref();
     return this;
+  }
+
+  /** Makes new connections begin at another node than this one's. */
+  distrustNode(): void {
+    const { cluster } = this.#route;
+    if (cluster.preferred === this.#address) cluster.preferred = cluster.after(this.#address);
+  }
+
+  /** The library has written QUIT. For up to `ms`, later writes of other connections wait for the ones before it. */
+  expectClose(ms: number): void {
+    const pending = this.#pending();
+    if (firstBlocking(pending) === undefined) this.#holdOthers(pending)?.releaseAfter(ms);
   }
 
   override _read(): void {}
@@ -81,18 +110,41 @@ export class ResumableSocket extends Duplex {
     done();
   }
 
+  /** What was written still runs, as on a plain socket, up to a command that blocks. ioredis destroys us after `disconnectTimeout`. */
   override _final(done: () => void): void {
     done();
-    if (this.#phase === "greeting" || this.#phase === "resuming") this.destroy();
-    else this.#proceed();
+    const pending = this.#pending();
+    const end = firstBlocking(pending) ?? pending.length;
+    if (this.#phase === "greeting" || this.#phase === "resuming" || end < this.#sent.length) {
+      this.destroy();
+      return;
+    }
+    this.#queued.remove(this.#queued.length);
+    this.#queued.add(pending.subarray(this.#sent.length, end));
+    this.#holdOthers(pending.subarray(0, end))?.releaseAfter(FORGET_MS);
+    this.#proceed();
   }
 
   override _destroy(error: Error | null, done: (error: Error | null) => void): void {
     clearTimeout(this.#pause);
+    clearTimeout(this.#heldLimit);
+    waiters.delete(this.#wake);
     this.#sayQuit();
     this.#drop();
-    if (this.#phase !== "ended") this.#owner.onGiveUp(this.#sent.length > 0 ? `${this.#session}-${this.#number}` : undefined, this.#reason);
+    const isUnknown = this.#phase !== "ended" && this.#isOpen && firstWrite(this.#sent.all()) !== undefined;
+    const hold = isUnknown && this.#mayAbandon && !this.#isReplaced() ? this.#holdOthers(this.#sent.all()) : undefined;
+    if (hold) abandon(this.#route, this.#clusterId, this.#step(), this.#address, hold);
+    else this.#hold?.release();
+    if (this.#phase !== "ended") this.#owner.onGiveUp({ ...this.#ending, id: isUnknown ? `${this.#session}-${this.#number}` : undefined });
     done(error);
+  }
+
+  #step(): Step {
+    return { session: this.#session, number: this.#number, state: this.#state, sent: this.#sent.all() };
+  }
+
+  #isReplaced(): boolean {
+    return this.#clusterId !== "" && this.#clusterId !== this.#route.cluster.id;
   }
 
   #encodeText(): void {
@@ -100,116 +152,125 @@ export class ResumableSocket extends Duplex {
     this.#text = "";
   }
 
+  /** All that no node has consumed. It begins with a command. */
+  #pending(): Buffer {
+    this.#encodeText();
+    return this.#sent.length > 0 ? Buffer.concat([this.#sent.all(), this.#queued.all()]) : this.#queued.all();
+  }
+
+  #holdOthers(commands: Buffer): Hold | undefined {
+    if (firstWrite(commands) === undefined) return undefined;
+    if (!this.#hold || this.#hold.isReleased) this.#hold = new Hold(this.#clusterId);
+    return this.#hold;
+  }
+
   /** A step waits for the end of this turn of the event loop, so that it also gets the commands of those who have just got replies. */
   #proceed(): void {
+    if (this.#phase !== "idle") return;
     if (!this.#text && this.#queued.length === 0) {
       if (!this.writableEnded) return;
+      this.#hold?.release();
       this.#sayQuit();
-      this.#tcp?.end();
-    } else if (this.#phase === "idle") {
+      this.#link?.end();
+    } else if (!this.#heldLimit || !waiters.has(this.#wake)) {
       this.#phase = "gathering";
       setImmediate(() => this.#openStep());
     }
   }
 
+  readonly #wake = (): void => this.#proceed();
+
   /** Otherwise the cluster keeps the last replies for a retry. The library has not sent this, and must not get its reply. */
   #sayQuit(): void {
-    if (this.#phase !== "idle" || this.#sent.length > 0 || !this.#tcp?.writable) return;
+    if (this.#phase !== "idle" || this.#sent.length > 0 || !this.#link?.isWritable) return;
     this.#phase = "quitting";
-    this.#tcp.write(message(["STEP"], QUIT));
+    this.#link.send("STEP", QUIT);
+  }
+
+  /** How many bytes of `#queued` the next step may take. If that is none, waits for the holds that are in the way. */
+  #admit(): number {
+    const holds = holdsBefore(this.#clusterId, this.#hold);
+    const write = holds && firstWrite(this.#pending());
+    if (!holds || write === undefined) return PIECE_BYTES;
+    if (write > this.#sent.length) return Math.min(write - this.#sent.length, PIECE_BYTES);
+    this.#heldLimit ??= setTimeout(() => this.#giveUp({ reason: HELD }), Math.min(this.#route.deadline, FORGET_MS)).unref();
+    waiters.add(this.#wake);
+    for (const hold of holds) hold.settle?.(this.#route);
+    return 0;
   }
 
   #openStep(): void {
-    if (this.#phase !== "gathering" || !this.#tcp) return;
+    if (this.#phase !== "gathering" || !this.#link) return;
+    const size = this.#admit();
+    if (size === 0) {
+      this.#phase = "idle";
+      return;
+    }
+    clearTimeout(this.#heldLimit);
+    this.#heldLimit = undefined;
     if (this.#queued.length < PIECE_BYTES) this.#encodeText();
-    const piece = this.#queued.all().subarray(0, PIECE_BYTES);
+    const piece = this.#queued.all().subarray(0, size);
     this.#queued.remove(piece.length);
     this.#sent.add(piece);
     this.#phase = "stepping";
+    this.#isOpen = true;
     this.#owner.onStep();
-    this.#tcp.write(message(["STEP"], piece));
-    this.#proceed();
+    this.#link.send("STEP", piece);
   }
 
   #dial(): void {
-    let tcp: Socket;
-    try {
-      tcp = this.#owner.dial(this.#address);
-    } catch (error) {
-      this.#fail(String(error));
-      return;
-    }
-    this.#tcp = this.#keepsProcessAlive ? tcp : tcp.unref();
-    const frames = new Frames();
-    const fail = (cause: string) => this.#tcp === tcp && this.#fail(cause);
-    tcp.on("error", (error: NodeJS.ErrnoException) => fail(error.message || String(error.code)));
-    tcp.on("close", () => fail("the node has closed the connection"));
-    tcp.on("timeout", () => {
-      if (this.#phase === "idle" && tcp.writable) {
-        // Otherwise a subscriber would never miss a node that hangs.
-        this.#phase = "stepping";
-        tcp.write(message(["STEP"], EMPTY));
-        return;
-      }
-      if (this.#phase === "gathering") return;
-      // If the application has blocked the event loop, timers run before the waiting replies are read.
-      const moved = tcp.bytesRead + tcp.bytesWritten;
-      setImmediate(() => moved === tcp.bytesRead + tcp.bytesWritten && fail(`silent for ${SILENCE_MS} ms`));
+    this.#link = new Link(this.#route, this.#address, {
+      onGreeted: () => this.#resume(),
+      onFrame: (frame) => this.#take(frame),
+      onSilence: () => this.#probe(),
+      onFailure: (cause, isSilent) => this.#fail(cause, isSilent),
     });
-    tcp.on("data", (chunk: Buffer) => {
-      frames.add(chunk);
-      for (let next = frames.next(); next !== undefined && this.#tcp === tcp; next = frames.next()) {
-        if (typeof next === "string") this.#greet(tcp, next);
-        else if (this.#phase === "greeting") fail("the reply is not from a Quorate node");
-        else this.#take(tcp, next);
-      }
-    });
-    tcp.setTimeout(SILENCE_MS);
-    // An earlier write would count as progress, and double the time limit.
-    tcp.once("encrypted" in tcp ? "secureConnect" : "connect", () => tcp.write(message(["HELLO"], Buffer.from("RESUMABLE"))));
+    this.#link.keepProcessAlive(this.#keepsProcessAlive);
   }
 
-  #greet(tcp: Socket, line: string): void {
-    if (this.#phase !== "greeting" || !line.startsWith("+")) {
-      this.#fail(line.replace(/^-/, ""));
+  /** Otherwise a subscriber would never miss a node that hangs. Returns whether the node owed nothing. */
+  #probe(): boolean {
+    if ((this.#phase !== "idle" && this.#phase !== "gathering") || !this.#link?.isWritable) return false;
+    this.#phase = "stepping";
+    this.#link.send("STEP", EMPTY);
+    return true;
+  }
+
+  #resume(): void {
+    if (this.#isReplaced()) {
+      this.#giveUpReplaced();
       return;
     }
-    this.#cluster.id ??= line.slice(1);
-    if (this.#cluster.id !== line.slice(1)) {
-      this.#fail(`it belongs to cluster ${line.slice(1)}, not to ${this.#cluster.id}`);
-      return;
-    }
+    this.#clusterId = this.#route.cluster.id ?? "";
     this.#phase = "resuming";
-    tcp.cork();
-    tcp.write(message(["RESUME", this.#session, String(this.#number)], this.#state));
-    let rest = this.#sent.all();
-    for (; rest.length > PIECE_BYTES; rest = rest.subarray(PIECE_BYTES)) tcp.write(message(["PART"], rest.subarray(0, PIECE_BYTES)));
-    tcp.write(message(["STEP"], rest));
-    tcp.uncork();
+    this.#link?.resume(this.#step(), "STEP");
   }
 
-  #take(tcp: Socket, frame: Frame): void {
+  #take(frame: Frame): void {
     const { kind, data } = frame;
     if (this.#phase === "quitting") return;
-    if (kind === "DONE") this.#endStep(tcp, frame);
+    if (kind === "DONE") this.#endStep(frame);
+    // Before the data, since its reader may close the socket.
+    if (kind === "END") this.#phase = "ended";
     // `push` might buffer the data, but the owner must know at any time which commands have their replies.
     if (data.length > 0 && (kind === "DONE" || kind === "PUSH" || kind === "END")) this.emit("data", data);
-    if (kind === "NODES") this.#cluster.learnt = data.toString().split(" ").filter(Boolean);
-    if (kind === "FAIL") this.#giveUp(`${this.#address}: ${data}`);
-    if (kind === "END") {
-      this.#phase = "ended";
-      this.destroy();
+    if (kind === "NODES" && !this.#isReplaced()) this.#route.cluster.learnt = data.toString().split(" ").filter(Boolean);
+    if (kind === "END") this.destroy();
+    if (kind === "FAIL") {
+      this.#mayAbandon = false;
+      this.#giveUp({ reason: `${this.#address}: ${data}` });
     }
   }
 
-  #endStep(tcp: Socket, { consumed, more, state }: Frame): void {
+  #endStep({ consumed, more, state }: Frame): void {
     this.#number += 1;
     this.#sent.remove(consumed);
     if (state.length > 0) this.#state = Buffer.from(state);
-    if (this.#phase === "resuming") this.#cluster.workedLast = this.#address;
+    if (this.#phase === "resuming") this.#route.cluster.preferred = this.#address;
     this.#failures = 0;
+    this.#isOpen = more;
     this.#phase = more ? "stepping" : "idle";
-    if (more && tcp.writable) tcp.write(message(["STEP"], EMPTY));
+    if (more) this.#link?.send("STEP", EMPTY);
     this.#proceed();
     if (this.connecting) {
       this.connecting = false;
@@ -219,28 +280,39 @@ export class ResumableSocket extends Duplex {
   }
 
   #drop(): void {
-    this.#tcp?.destroy();
-    this.#tcp = undefined;
+    this.#link?.close();
+    this.#link = undefined;
   }
 
-  #fail(cause: string): void {
+  #fail(cause: string, isSilent: boolean): void {
     this.#drop();
     this.#phase = "greeting";
     if (this.#failures++ === 0) this.#failedAt = performance.now();
-    const { id, given } = this.#cluster;
+    this.#refusals = isSilent ? 0 : this.#refusals + 1;
+    const { cluster, deadline } = this.#route;
+    const isRefused = !cluster.hasAnswered && this.#refusals >= cluster.given.length;
     if (this.writableEnded) {
       this.destroy();
-    } else if (id === undefined ? this.#failures >= given.length : performance.now() - this.#failedAt >= this.#deadline) {
-      this.#giveUp(`no node of the cluster can serve; check the addresses and the nodes. ${this.#address}: ${cause}`);
+    } else if (this.#isReplaced()) {
+      this.#giveUpReplaced();
+    } else if (isRefused || performance.now() - this.#failedAt >= deadline) {
+      this.#giveUp({
+        reason: `no node of the cluster can serve; check the addresses and the nodes. ${this.#address}: ${cause}`,
+        isRefused,
+      });
     } else {
-      this.#address = this.#cluster.after(this.#address);
+      this.#address = cluster.after(this.#address);
       this.#pause = setTimeout(() => this.#dial(), this.#failures > 1 ? PAUSE_MS : 0);
       if (!this.#keepsProcessAlive) this.#pause.unref();
     }
   }
 
-  #giveUp(reason: string): void {
-    this.#reason = reason;
+  #giveUpReplaced(): void {
+    this.#giveUp({ reason: `cluster ${this.#route.cluster.id} has replaced ${this.#clusterId}; the next connection goes there` });
+  }
+
+  #giveUp(ending: Ending): void {
+    this.#ending = ending;
     this.destroy();
   }
 }

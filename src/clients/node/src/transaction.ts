@@ -20,6 +20,7 @@ const ONE_CONNECTION = {
   autoResendUnfulfilledCommands: false,
   enableAutoPipelining: false,
   enableOfflineQueue: true,
+  commandTimeout: undefined, // its reads are part of a write
 } as const;
 
 export interface TransactionOptions {

@@ -5,14 +5,19 @@ import { createInterface } from "node:readline";
 import { type ChainableCommander, Redis, ReplyError } from "ioredis";
 import { getOrLoad, Quorate, runTransaction, UnknownOutcomeError } from "quorate-ioredis";
 
+/** With its default of 20, ioredis 6 tries wrong addresses for longer than the suite waits. */
+const RETRIES = 5;
+
 interface Config {
   nodes: string[];
+  url?: string;
   user?: string;
   password?: string;
   db?: number;
   ca?: string;
   resp3?: boolean;
   deadline_ms?: number;
+  timeout_ms?: number;
   prefix?: string;
   plain?: boolean;
   sentinel?: boolean;
@@ -29,6 +34,8 @@ interface Request {
   source: string;
   channel: string;
   workers: number;
+  count: number;
+  multi?: boolean;
   value: string | null;
   ttl_ms: number;
   lease_ms: number;
@@ -52,6 +59,7 @@ function connect(config: Config): Redis {
     tls,
     keyPrefix: config.prefix,
     protocol: config.resp3 ? 3 : 2,
+    commandTimeout: config.timeout_ms,
     lazyConnect: true,
   } as const;
   if (config.sentinel) {
@@ -61,7 +69,7 @@ function connect(config: Config): Redis {
   return logErrors(
     config.plain
       ? new Redis(`redis://${config.nodes[0]}`, options)
-      : new Quorate(config.nodes, { ...options, deadline: config.deadline_ms }),
+      : new Quorate(config.url ?? config.nodes, { ...options, deadline: config.deadline_ms, maxRetriesPerRequest: RETRIES }),
   );
 }
 
@@ -76,6 +84,7 @@ async function run(batch: ChainableCommander, commands: string[][]) {
 class Driver {
   #client: Redis;
   #subscriber?: Redis;
+  #background?: Redis;
   #latest?: Redis;
   #messages?: AsyncIterator<string[]>;
   #scripts: string[] = [];
@@ -91,6 +100,7 @@ class Driver {
     this.#isRunning = false;
     this.#client.disconnect();
     this.#subscriber?.disconnect();
+    this.abandon();
   }
 
   open({ config }: Request) {
@@ -101,6 +111,23 @@ class Driver {
 
   call({ args: [name, ...args] }: Request) {
     return this.#client.call(name, ...args);
+  }
+
+  begin({ args: [name, ...args] }: Request) {
+    this.#background = logErrors(this.#client.duplicate());
+    this.#background.call(name, ...args).catch((error) => console.error(`in the background: ${error.message}`));
+    return "OK";
+  }
+
+  abandon() {
+    this.#background?.disconnect();
+    this.#background = undefined;
+    return "OK";
+  }
+
+  async burst({ key, count }: Request) {
+    const results = await Promise.allSettled(Array.from({ length: count }, () => this.#client.incr(key)));
+    return results.flatMap((result) => (result.status === "rejected" ? [String(result.reason)] : []));
   }
 
   pipeline({ commands }: Request) {
@@ -119,9 +146,11 @@ class Driver {
     }
   }
 
-  script({ source, keys, args }: Request) {
+  async script({ source, keys, args, multi }: Request) {
     if (!this.#scripts.includes(source)) this.#client.defineCommand(`script${this.#scripts.push(source) - 1}`, { lua: source });
-    return Reflect.get(this.#client, `script${this.#scripts.indexOf(source)}`).call(this.#client, keys.length, ...keys, ...args);
+    const target = multi ? this.#client.multi() : this.#client;
+    const result = Reflect.get(target, `script${this.#scripts.indexOf(source)}`).call(target, keys.length, ...keys, ...args);
+    return multi ? (await run(result, []))?.[0] : result;
   }
 
   load({ key, value, commands, workers, ttl_ms: ttlMs, lease_ms: leaseMs }: Request) {
