@@ -21,6 +21,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.atomic.AtomicInteger;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
@@ -35,6 +36,7 @@ import redis.clients.jedis.JedisPool;
 import redis.clients.jedis.JedisPubSub;
 import redis.clients.jedis.JedisSentinelPool;
 import redis.clients.jedis.Pipeline;
+import redis.clients.jedis.Protocol;
 import redis.clients.jedis.RedisClient;
 import redis.clients.jedis.RedisProtocol;
 import redis.clients.jedis.RedisSentinelClient;
@@ -48,15 +50,19 @@ import redis.clients.jedis.exceptions.JedisNoScriptException;
 import redis.clients.jedis.util.Pool;
 import redis.clients.jedis.util.PrefixedKeyArgumentPreProcessor;
 
-/** The driver of the Java package for tests/clients/packages.py. "watch" uses a JedisPool, and all else a RedisClient. */
+/**
+ * The driver of the Java package for tests/clients/packages.py.
+ * "watch" and "begin" use a JedisPool, "burst" both, and all else a RedisClient.
+ */
 final class Driver {
     record Config(List<String> nodes, String user, String password, int db, String ca, boolean resp3, boolean plain,
-            boolean sentinel, boolean cache, String prefix, @SerializedName("deadline_ms") Long deadline) {
+            boolean sentinel, boolean cache, String prefix, @SerializedName("deadline_ms") Long deadline,
+            @SerializedName("timeout_ms") Integer timeout, String url) {
     }
 
     record Request(String op, Config config, List<String> args, List<List<String>> commands, String key, String source,
             List<String> keys, String channel, int workers, int rounds, int tries, boolean swallow, boolean pipelined, String fail,
-            boolean pooled) {
+            boolean pooled, int count) {
     }
 
     private final UnifiedJedis client;
@@ -66,12 +72,16 @@ final class Driver {
     private volatile JedisPubSub subscription;
     private volatile boolean closed;
     private volatile UnifiedJedis latest;
+    private Supplier<UnifiedJedis> defaultClients;
+    private Jedis begun;
+    private Thread caller;
     private Load load;
 
     @SuppressWarnings("deprecation")
     private Driver(Config config) throws Exception {
         var options = DefaultJedisClientConfig.builder().user(config.user).password(config.password).database(config.db)
                 .protocol(config.resp3 ? RedisProtocol.RESP3 : RedisProtocol.RESP2)
+                .timeoutMillis(config.timeout == null ? Protocol.DEFAULT_TIMEOUT : config.timeout)
                 .commandKeyArgumentPreProcessor(config.prefix == null ? null : new PrefixedKeyArgumentPreProcessor(config.prefix))
                 .sslOptions(config.ca == null ? null : trusting(config.ca)).build();
         var connections = new ConnectionPoolConfig();
@@ -87,9 +97,13 @@ final class Driver {
             pool = new JedisPool(node, options);
         } else {
             var deadline = config.deadline == null ? Quorate.DEFAULT_DEADLINE : Duration.ofMillis(config.deadline);
-            client = Quorate.builder(config.nodes, deadline).clientConfig(options).poolConfig(connections)
+            Supplier<RedisClient.Builder> builders = () -> config.url == null ? Quorate.builder(config.nodes, deadline)
+                    : Quorate.builder(config.url, deadline);
+            client = builders.get().clientConfig(options).poolConfig(connections)
                     .cacheConfig(config.cache ? CacheConfig.builder().build() : null).build();
-            pool = Quorate.pool(new GenericObjectPoolConfig<>(), config.nodes, options, deadline);
+            defaultClients = () -> builders.get().clientConfig(options).build();
+            pool = config.url == null ? Quorate.pool(new GenericObjectPoolConfig<>(), config.nodes, options, deadline)
+                    : Quorate.pool(new GenericObjectPoolConfig<>(), config.url, options, deadline);
         }
     }
 
@@ -128,6 +142,9 @@ final class Driver {
             case "script" -> script(request);
             case "transaction" -> transactions(request);
             case "late" -> latest.executeCommand(command(request.args));
+            case "begin" -> begin(request.args);
+            case "abandon" -> abandon();
+            case "burst" -> burst(request.key, request.count);
             case "subscribe" -> subscribe(request.channel);
             case "message" -> messages.take();
             case "start" -> start(request);
@@ -138,6 +155,43 @@ final class Driver {
 
     private static CommandArguments command(List<String> args) {
         return new CommandArguments(() -> args.get(0).getBytes(UTF_8)).addObjects(args.subList(1, args.size()));
+    }
+
+    private String begin(List<String> args) {
+        var jedis = pool.getResource();
+        begun = jedis;
+        caller = background(() -> {
+            try (jedis) {
+                jedis.getConnection().executeCommand(command(args));
+            } catch (JedisException e) {
+                System.err.println("the call in the background has ended with " + e);
+            }
+        });
+        return "OK";
+    }
+
+    private String abandon() throws InterruptedException {
+        begun.disconnect();
+        caller.join();
+        return "OK";
+    }
+
+    private List<String> burst(String key, int count) throws InterruptedException {
+        var errors = Collections.synchronizedList(new ArrayList<String>());
+        var calls = new AtomicInteger();
+        try (var limited = defaultClients.get()) {
+            Runnable call = () -> {
+                try (var jedis = calls.incrementAndGet() % 2 == 0 ? pool.getResource() : null) {
+                    (jedis == null ? limited : jedis).incr(key);
+                } catch (RuntimeException e) {
+                    errors.add(e.toString());
+                }
+            };
+            for (var thread : Stream.generate(() -> background(call)).limit(count).toList()) {
+                thread.join();
+            }
+        }
+        return errors;
     }
 
     private Object pipeline(List<List<String>> commands) {
@@ -172,7 +226,11 @@ final class Driver {
     private Object script(Request request) {
         try {
             return client.evalsha(scripts.computeIfAbsent(request.source, client::scriptLoad), request.keys, request.args);
-        } catch (JedisNoScriptException e) {
+        } catch (JedisNoScriptException | JedisConnectionException e) {
+            // A connection ends if a script that it has loaded is lost. Jedis has no helper for scripts, and never reconnects in a call.
+            if (e instanceof JedisConnectionException && !e.getMessage().contains("have not run")) {
+                throw e;
+            }
             return client.eval(request.source, request.keys, request.args);
         }
     }

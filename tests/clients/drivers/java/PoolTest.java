@@ -25,9 +25,12 @@ final class PoolTest {
             Protocol.read(in);
             out.write("+cluster\r\n".getBytes(UTF_8));
             Protocol.read(in);
+            int sent = 0;
             for (String reply : replies) {
-                var step = (byte[]) ((List<?>) Protocol.read(in)).get(1);
-                out.write("+DONE %d 0 0 %d\r\n%s".formatted(step.length, reply.length(), reply).getBytes(UTF_8));
+                sent += ((byte[]) ((List<?>) Protocol.read(in)).get(1)).length;
+                int consumed = reply.contains("QUEUED") ? 0 : sent; // an open transaction stays with the client
+                sent -= consumed;
+                out.write("+DONE %d 0 0 %d\r\n%s".formatted(consumed, reply.length(), reply).getBytes(UTF_8));
             }
             Protocol.read(in);
             out.write("+FAIL 0 0 0 0\r\n".getBytes(UTF_8));

@@ -10,12 +10,10 @@ import java.util.Set;
 import java.util.function.Function;
 import redis.clients.jedis.CommandArguments;
 import redis.clients.jedis.Connection;
-import redis.clients.jedis.JedisClientConfig;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.exceptions.JedisDataException;
 import redis.clients.jedis.exceptions.JedisException;
-import redis.clients.jedis.executors.DefaultCommandExecutor;
 import redis.clients.jedis.providers.ConnectionProvider;
 
 /** One try of a transaction. To the function's client it is the pool, whose connections are all views of the one that got the BEGIN. */
@@ -39,15 +37,20 @@ final class Attempt implements ConnectionProvider {
         this.real = real;
     }
 
+    /** A client with the default options. All versions of Jedis have this constructor. */
+    static UnifiedJedis client(ConnectionProvider attempt) {
+        return new UnifiedJedis(attempt, attempt.getConnection().getRedisProtocol()) { };
+    }
+
     synchronized Setback setback() {
         return setback;
     }
 
     /** Afterwards the connection has no transaction, or is marked as broken. */
-    <T> T run(JedisClientConfig config, Function<UnifiedJedis, T> work) {
+    <T> T run(Factory<?> factory, Function<UnifiedJedis, T> work) {
         try {
             begin();
-            T result = work.apply(new UnifiedJedis(new DefaultCommandExecutor(this), this, config, null) { });
+            T result = work.apply(factory.transactionClient(this));
             commit();
             return result;
         } finally {
@@ -172,6 +175,9 @@ final class Attempt implements ConnectionProvider {
     /** Returns the error to report. */
     private RuntimeException lose(RuntimeException error) {
         broken = error;
+        if (error.getCause() instanceof Handshake.Failure) {
+            return error; // as if the pool had failed to connect
+        }
         if (!committing && (error instanceof JedisConnectionException || error instanceof UnknownOutcomeException)) {
             String reason = error instanceof UnknownOutcomeException ? "no node has answered" : error.getMessage();
             broken = new JedisConnectionException("the transaction has lost its connection, and nothing was committed: " + reason);

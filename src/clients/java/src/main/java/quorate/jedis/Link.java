@@ -11,7 +11,9 @@ import redis.clients.jedis.util.IOUtils;
 /** Messages to one node, and frames from it. */
 final class Link {
     static final int SILENCE_MILLIS = 3000;
-    private static final int POLL_MILLIS = 250;
+    static final int POLL_MILLIS = 250;
+    static final int PAUSE_MILLIS = 100;
+    static final int PIECE = 512 << 10;
     // This much fits into an empty socket buffer, so writing it does not block.
     private static final int SMALL_MESSAGE = 16 << 10;
     private static final int CHUNK = 64 << 10;
@@ -21,9 +23,23 @@ final class Link {
     record Frame(String kind, int consumed, boolean more, ByteBuffer state, ByteBuffer data) {
     }
 
+    /** The node has answered with an error. */
+    static final class Refusal extends IOException {
+        private static final long serialVersionUID = 1L;
+
+        private final boolean isTemporary;
+
+        Refusal(String line) {
+            super("the node replied '" + line + "'");
+            isTemporary = line.startsWith("-CLUSTERDOWN") || line.startsWith("-LOADING") || line.startsWith("-TRYAGAIN");
+        }
+    }
+
     private final Socket socket;
     private final Bytes input = new Bytes();
     private Bytes output = new Bytes();
+    private String cluster;
+    private int socketTimeout;
     private volatile long movedAt;
     private volatile IOException writeFailure;
 
@@ -39,9 +55,33 @@ final class Link {
         return new String(bytes.array(), bytes.position(), bytes.remaining(), UTF_8);
     }
 
-    /** Returns the id of the node's cluster. */
-    String greet() throws IOException {
-        add("HELLO", bytes("RESUMABLE"));
+    /** Whether a failure shows a node that hangs or starts, rather than a wrong address. */
+    static boolean isWorthWaiting(Throwable failure) {
+        return failure instanceof SocketTimeoutException || failure instanceof Refusal refusal && refusal.isTemporary
+                || failure.getCause() != null && isWorthWaiting(failure.getCause());
+    }
+
+    void greet(int millis) throws IOException {
+        cluster = ask("HELLO", "RESUMABLE", millis);
+    }
+
+    /** The id that the node has greeted with. */
+    String cluster() {
+        return cluster;
+    }
+
+    /** The node closes the link afterwards. */
+    boolean replaces(String id, int millis) throws IOException {
+        try {
+            return ask("REPLACES", id, millis).equals("OK");
+        } catch (Refusal e) {
+            return false;
+        }
+    }
+
+    private String ask(String name, String argument, int millis) throws IOException {
+        limitReads(millis);
+        add(name, bytes(argument));
         write(output.take(output.size()));
         if (writeFailure != null) {
             throw writeFailure;
@@ -49,8 +89,25 @@ final class Link {
         while (lineLength() == 0) {
             input.readFrom(socket.getInputStream());
         }
-        socket.setSoTimeout(POLL_MILLIS);
         return status(input.take(lineLength()));
+    }
+
+    private void limitReads(int millis) throws IOException {
+        if (millis != socketTimeout) {
+            socket.setSoTimeout(millis);
+            socketTimeout = millis;
+        }
+    }
+
+    /** {@code last} names the message with the last piece of {@code sent}. */
+    void resume(String session, long number, byte[] state, ByteBuffer sent, String last) {
+        add("RESUME", bytes(session), bytes(Long.toString(number)), ByteBuffer.wrap(state));
+        while (sent.remaining() > PIECE) {
+            add("PART", sent.slice(sent.position(), PIECE));
+            sent.position(sent.position() + PIECE);
+        }
+        add(last, sent);
+        send();
     }
 
     void add(String name, ByteBuffer... args) {
@@ -88,10 +145,11 @@ final class Link {
         }
     }
 
-    /** Returns null if no whole frame is there, or if none comes in a moment of waiting. */
-    Frame poll(boolean wait) throws IOException {
+    /** Returns null if no whole frame is there, and no byte comes for so long. */
+    Frame poll(int millis) throws IOException {
         var frame = parse();
-        while (frame == null && (wait || socket.getInputStream().available() > 0)) {
+        while (frame == null && (millis > 0 || socket.getInputStream().available() > 0)) {
+            limitReads(millis > 0 ? millis : POLL_MILLIS);
             try {
                 input.readFrom(socket.getInputStream());
             } catch (SocketTimeoutException e) {
@@ -101,6 +159,11 @@ final class Link {
             frame = parse();
         }
         return frame;
+    }
+
+    /** Whether a part of a frame has come within that time. */
+    boolean isReceiving(int millis) {
+        return input.size() > 0 && System.nanoTime() - movedAt < millis * 1_000_000L;
     }
 
     boolean isSilent() {
@@ -151,7 +214,7 @@ final class Link {
     private static String status(ByteBuffer bytes) throws IOException {
         String line = text(bytes).trim();
         if (!line.startsWith("+")) {
-            throw new IOException("the node replied '" + line + "'");
+            throw new Refusal(line);
         }
         return line.substring(1);
     }

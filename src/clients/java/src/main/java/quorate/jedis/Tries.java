@@ -5,8 +5,6 @@ import java.io.IOException;
 import java.util.concurrent.ThreadLocalRandom;
 import java.util.function.Function;
 import org.slf4j.LoggerFactory;
-import redis.clients.jedis.Connection;
-import redis.clients.jedis.JedisClientConfig;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.exceptions.JedisException;
 import redis.clients.jedis.util.Pool;
@@ -18,29 +16,30 @@ final class Tries<T> {
     private static final long PAUSE_STEP_MILLIS = 10;
     private static final long PAUSE_MILLIS_MAX = 200;
 
-    private final JedisClientConfig config;
     private final int limit;
     private final Function<UnifiedJedis, T> work;
     private int made;
 
-    Tries(JedisClientConfig config, int limit, Function<UnifiedJedis, T> work) {
+    Tries(int limit, Function<UnifiedJedis, T> work) {
         if (limit < 1) {
             throw new IllegalArgumentException("tries is " + limit + ": give at least 1");
         }
-        this.config = config;
         this.limit = limit;
         this.work = work;
     }
 
-    <R extends Closeable> T run(Pool<R> pool, Function<R, Connection> connectionOf) {
+    <R extends Closeable> T run(Pool<R> pool) {
+        if (pool == null || !(pool.getFactory() instanceof Factory<R> factory)) {
+            throw new IllegalArgumentException("runTransaction needs a client from Quorate.builder, or a pool from Quorate.pool");
+        }
         while (true) {
             R resource = pool.getResource();
             try {
-                var connection = connectionOf.apply(resource);
+                var connection = factory.connectionOf(resource);
                 do {
                     var attempt = new Attempt(connection);
                     try {
-                        return attempt.run(config, work);
+                        return attempt.run(factory, work);
                     } catch (RuntimeException e) {
                         if (!pause(attempt.setback())) {
                             throw e;
