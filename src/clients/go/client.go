@@ -4,8 +4,6 @@ package quorate
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -27,13 +25,14 @@ func WithDeadline(deadline time.Duration) Option {
 
 // NewClient returns a client of the cluster that has these nodes, each given as "host:port". It connects at the first command.
 //
-// The options may be nil. Their address, retries, and timeouts for dialing, reading and writing are ignored: limit a call with its context.
+// The options may be nil. Their address, MaxRetries, DialTimeout and WriteTimeout are ignored. ReadTimeout limits only the calls that
+// just read: limit a write with its context.
 func NewClient(nodes []string, options *redis.Options, failover ...Option) *redis.Client {
 	var opt redis.Options
 	if options != nil {
 		opt = *options
 	}
-	c := &cluster{given: slices.Clone(nodes), deadline: 30 * time.Second, dial: opt.Dialer}
+	c := &cluster{given: slices.Clone(nodes), deadline: 30 * time.Second, patience: dialingTime(&opt), dial: opt.Dialer}
 	if c.dial == nil {
 		c.dial = redis.NewDialer(&redis.Options{TLSConfig: opt.TLSConfig})
 	}
@@ -43,7 +42,10 @@ func NewClient(nodes []string, options *redis.Options, failover ...Option) *redi
 	if len(nodes) > 0 {
 		opt.Addr = nodes[0]
 	}
-	opt.Dialer = func(context.Context, string, string) (net.Conn, error) {
+	opt.Dialer = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		if ctx.Value(keeperKey{}) != nil {
+			return &keeper{cluster: c}, nil
+		}
 		if err := c.validate(); err != nil {
 			return nil, err
 		}
@@ -52,29 +54,29 @@ func NewClient(nodes []string, options *redis.Options, failover ...Option) *redi
 	// go-redis would repeat a whole pipeline of which a part has run.
 	opt.MaxRetries, opt.DialerRetries = -1, 1
 	// Unlike -1, these values keep their meaning in redis.NewClient(client.Options()).
-	opt.ReadTimeout, opt.WriteTimeout = 2*century, 2*century
+	opt.ReadTimeout, opt.WriteTimeout = cmp.Or(opt.ReadTimeout, defaultReadTimeout), 2*century
+	if opt.ReadTimeout < 0 {
+		opt.ReadTimeout = 2 * century
+	}
 	opt.ContextTimeoutEnabled = true
 	// A failover may hold all connections of the pool.
 	opt.PoolTimeout = min(cmp.Or(opt.PoolTimeout, 6*time.Second), century) + silence + min(c.deadline, century)
 	opt.MaintNotificationsConfig = &maintnotifications.Config{Mode: maintnotifications.ModeDisabled}
 	client := redis.NewClient(&opt)
-	client.AddHook(hook{c, client.Options().PoolSize + max(opt.PipelinePoolSize, redis.DefaultPipelinePoolSize)})
+	addKeeper(client)
+	client.AddHook(hook{c, client.Options().PoolSize + max(opt.PipelinePoolSize, redis.DefaultPipelinePoolSize), opt.ReadTimeout})
 	return client
 }
 
-// UnknownOutcomeError means that commands were sent, and may or may not have run.
-type UnknownOutcomeError struct {
-	// ID is the argument for TXN STATUS, which tells whether the writes were committed.
-	ID string
-	// Cause is the last failure. There is no Unwrap, since libraries retry whatever wraps a network error.
-	Cause error
-}
-
-func (e *UnknownOutcomeError) Error() string {
-	return fmt.Sprintf("quorate: the outcome is unknown (%v); ask TXN STATUS %s before you repeat a write", e.Cause, e.ID)
-}
-
-// Is matches the error of a context that ended the call.
-func (e *UnknownOutcomeError) Is(target error) bool {
-	return (target == context.Canceled || target == context.DeadlineExceeded) && errors.Is(e.Cause, target)
+// dialingTime returns how long go-redis alone would keep dialing an address that refuses connections.
+func dialingTime(opt *redis.Options) (total time.Duration) {
+	for attempt := range min(cmp.Or(max(opt.DialerRetries, 0), 5), 10_000) - 1 {
+		if opt.DialerRetryBackoff != nil {
+			total += max(opt.DialerRetryBackoff(attempt), 0)
+		} else {
+			total += cmp.Or(max(opt.DialerRetryTimeout, 0), 100*time.Millisecond)
+		}
+		total = min(total, century)
+	}
+	return total
 }

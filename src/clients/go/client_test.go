@@ -3,6 +3,7 @@ package quorate_test
 import (
 	"bufio"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -41,15 +42,18 @@ func readMessage(r io.Reader) ([]string, error) {
 	return words, nil
 }
 
-func serve(link net.Conn, answer func(step string) string) {
+func serve(link net.Conn, id string, answer func(step string) string, settle func()) {
 	defer link.Close()
 	for r := bufio.NewReader(link); ; {
 		switch words, err := readMessage(r); {
 		case err != nil:
 			return
 		case words[0] == "HELLO":
-			fmt.Fprint(link, "+cluster\r\n")
+			fmt.Fprintf(link, "+%s\r\n", id)
 		case words[0] == "RESUME":
+		case words[0] == "ABANDON":
+			settle()
+			fmt.Fprint(link, frame("END", "", ""))
 		case words[1] == "":
 			fmt.Fprint(link, frame("DONE", "", ""))
 		case strings.Contains(words[1], "hello"):
@@ -60,19 +64,31 @@ func serve(link net.Conn, answer func(step string) string) {
 	}
 }
 
-func clientOf(t *testing.T, answer func(step string) string) *redis.Client {
+// nodeOf starts a cluster of one node. That answers ABANDON when settle returns.
+func nodeOf(t *testing.T, answer func(step string) string, settle func()) []string {
+	id := rand.Text()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	go func() {
 		for link, err := listener.Accept(); err == nil; link, err = listener.Accept() {
-			go serve(link, answer)
+			go serve(link, id, answer, settle)
 		}
 	}()
-	client := quorate.NewClient([]string{listener.Addr().String()}, &redis.Options{DisableIdentity: true})
-	t.Cleanup(func() { client.Close(); listener.Close() })
+	t.Cleanup(func() { listener.Close() })
+	return []string{listener.Addr().String()}
+}
+
+func clientAt(t *testing.T, nodes []string, options redis.Options, failover ...quorate.Option) *redis.Client {
+	options.DisableIdentity = true
+	client := quorate.NewClient(nodes, &options, failover...)
+	t.Cleanup(func() { client.Close() })
 	return client
+}
+
+func clientOf(t *testing.T, answer func(step string) string) *redis.Client {
+	return clientAt(t, nodeOf(t, answer, func() {}), redis.Options{})
 }
 
 func incrTwice(pipe redis.Pipeliner) error {

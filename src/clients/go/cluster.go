@@ -15,11 +15,13 @@ import (
 type cluster struct {
 	given    []string
 	deadline time.Duration
+	patience time.Duration // for addresses that seem to be wrong
 	dial     func(ctx context.Context, network, address string) (net.Conn, error)
 	calls    sync.Map // see taggedContext
 
 	mu      sync.Mutex
 	id      string
+	reached bool // a node has answered, if only that it is starting
 	learned []string
 	working string
 }
@@ -36,6 +38,29 @@ func (c *cluster) validate() error {
 	return nil
 }
 
+// all needs the lock.
+func (c *cluster) all() []string {
+	var all []string
+	for _, address := range slices.Concat(c.given, c.learned) {
+		if !slices.Contains(all, address) {
+			all = append(all, address)
+		}
+	}
+	return all
+}
+
+// after needs the lock.
+func (c *cluster) after(address string) string {
+	all := c.all()
+	return all[(slices.Index(all, address)+1)%len(all)]
+}
+
+func (c *cluster) size() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return len(c.all())
+}
+
 // next returns the address to try after one that failed, or the first one to try after "".
 func (c *cluster) next(failed string) string {
 	c.mu.Lock()
@@ -43,50 +68,112 @@ func (c *cluster) next(failed string) string {
 	if failed == "" && c.working != "" {
 		return c.working
 	}
-	var all []string
-	for _, address := range slices.Concat(c.given, c.learned) {
-		if !slices.Contains(all, address) {
-			all = append(all, address)
-		}
-	}
-	return all[(slices.Index(all, failed)+1)%len(all)]
+	return c.after(failed)
 }
 
-func (c *cluster) learn(addresses []string) {
+func (c *cluster) learn(id string, addresses []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.learned = addresses
+	if id == c.id {
+		c.learned = addresses
+	}
 }
 
-func (c *cluster) prefer(address string) {
+func (c *cluster) prefer(id, address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.working = address
+	if id == c.id {
+		c.working = address
+	}
 }
 
-func (c *cluster) reached() bool {
+// avoid makes new connections begin after a node at which a read has timed out.
+func (c *cluster) avoid(address string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.id != ""
+	if c.working == "" || c.working == address {
+		c.working = c.after(address)
+	}
 }
 
-// greet checks that a node belongs to the cluster.
-func (c *cluster) greet(link net.Conn, deadline time.Time) error {
-	if err := link.SetDeadline(deadline); err != nil {
-		return err
+func (c *cluster) currentID() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.id
+}
+
+// seemsWrong tells whether a failure points to a mistake in the addresses, rather than to a cluster that is worth waiting for.
+func (c *cluster) seemsWrong(err error) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if line, ok := errors.AsType[refusal](err); ok && line.passes() {
+		c.reached = true
 	}
-	if _, err := link.Write(appendMessage(nil, "HELLO", []byte("RESUMABLE"))); err != nil {
-		return err
-	}
-	id, err := readLine(bufio.NewReader(link))
+	failure, ok := errors.AsType[net.Error](err)
+	return !c.reached && !(ok && failure.Timeout())
+}
+
+// connect returns a link to a node of the cluster, and the cluster's id. The link is closed when life ends.
+func (c *cluster) connect(life context.Context, address string, limit time.Duration) (net.Conn, string, error) {
+	deadline := time.Now().Add(limit)
+	dialing, cancel := context.WithDeadline(life, deadline)
+	defer cancel()
+	link, err := c.dial(dialing, "tcp", address)
 	if err != nil {
-		return fmt.Errorf("HELLO RESUMABLE: %w", err)
+		return nil, "", err
 	}
+	context.AfterFunc(life, func() { link.Close() })
+	if err := link.SetDeadline(deadline); err != nil {
+		return nil, "", err
+	}
+	id, err := ask(link, "HELLO", "RESUMABLE")
+	if err != nil {
+		return nil, "", err
+	}
+	if own := c.adopt(id); own != id {
+		return nil, "", c.meetStranger(link, address, own, id)
+	}
+	return link, id, link.SetDeadline(time.Time{})
+}
+
+func ask(link net.Conn, name, argument string) (line string, err error) {
+	if _, err = link.Write(appendMessage(nil, name, []byte(argument))); err == nil {
+		line, err = readLine(bufio.NewReader(link))
+	}
+	if err != nil {
+		return "", fmt.Errorf("%s %s: %w", name, argument, err)
+	}
+	return line, nil
+}
+
+// adopt remembers the first id, and returns the one that is remembered.
+func (c *cluster) adopt(id string) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.id != "" && c.id != id {
-		return fmt.Errorf("the node belongs to cluster %s, not to %s", id, c.id)
+	if c.id == "" {
+		c.id, c.reached = id, true
 	}
-	c.id = id
-	return link.SetDeadline(time.Time{})
+	return c.id
+}
+
+// meetStranger moves to another cluster if that has replaced this one. Either way the link is of no further use, and the error says why.
+func (c *cluster) meetStranger(link net.Conn, address, own, other string) error {
+	unrelated := fmt.Errorf("the node belongs to cluster %s, not to %s", other, own)
+	if !slices.Contains(c.given, address) {
+		return unrelated
+	}
+	if line, err := ask(link, "REPLACES", own); err != nil {
+		return fmt.Errorf("%w: %w", unrelated, err)
+	} else if line != "OK" {
+		return unrelated
+	}
+	c.mu.Lock()
+	if c.id == own {
+		c.id, c.learned, c.working = other, nil, address
+	}
+	c.mu.Unlock()
+	for _, step := range abandoned.of(own) {
+		abandoned.remove(step)
+	}
+	return errReplaced
 }

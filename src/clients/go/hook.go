@@ -10,6 +10,16 @@ import (
 // century stands for no limit.
 const century = 100 * 365 * 24 * time.Hour
 
+// call is what a connection learns from the hook.
+type call struct {
+	ctx   context.Context
+	tag   *time.Location
+	timed bool // ReadTimeout applies
+	began time.Time
+}
+
+var untagged = &call{ctx: context.Background()}
+
 // taggedContext lets a connection find the context of its call. All that go-redis passes on is the context's deadline, to
 // SetWriteDeadline. So each call's deadline has a time zone of its own, whose address is the key in cluster.calls.
 type taggedContext struct {
@@ -19,10 +29,12 @@ type taggedContext struct {
 
 func (c taggedContext) Deadline() (time.Time, bool) { return c.deadline, true }
 
-// hook tags contexts, and skips pooled connections that have ended, which go-redis can detect only on real sockets.
+// hook tags contexts, limits a read's wait for the pool, and skips pooled connections that have ended, which go-redis can detect only
+// on real sockets.
 type hook struct {
-	cluster *cluster
-	pooled  int
+	cluster     *cluster
+	pooled      int
+	readTimeout time.Duration
 }
 
 func (h hook) DialHook(next redis.DialHook) redis.DialHook { return next }
@@ -39,20 +51,46 @@ func (h hook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessP
 	}
 }
 
-func (h hook) run(ctx context.Context, call func(context.Context) error, cmds ...redis.Cmder) error {
-	if ctx.Done() != nil {
-		deadline, limited := ctx.Deadline()
-		if !limited {
-			deadline = time.Now().Add(century)
+func (h hook) run(ctx context.Context, send func(context.Context) error, cmds ...redis.Cmder) error {
+	var has effects
+	for _, cmd := range cmds {
+		if has |= effectOf(cmd.Name()); has >= blocking {
+			break
 		}
-		tag := time.FixedZone("UTC", 0)
-		h.cluster.calls.Store(tag, ctx)
-		defer h.cluster.calls.Delete(tag)
-		ctx = taggedContext{ctx, deadline.In(tag)}
 	}
+	deadline, limited := ctx.Deadline()
+	if has == handshake && limited {
+		if _, nested := h.cluster.calls.Load(deadline.Location()); nested {
+			return send(ctx) // it is part of the call that needs the connection
+		}
+	}
+	timed := has == reading && h.readTimeout < century
+	if !timed && ctx.Done() == nil {
+		return h.skipEnded(ctx, send, cmds)
+	}
+	c := &call{ctx: ctx, tag: time.FixedZone("UTC", 0), timed: timed, began: time.Now()}
+	h.cluster.calls.Store(c.tag, c)
+	defer h.cluster.calls.Delete(c.tag)
+	if !limited {
+		deadline = c.began.Add(century)
+	}
+	if timed {
+		// Only the pool heeds this. The connection follows the read deadline, which is another one for a copy from WithTimeout.
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, h.readTimeout)
+		defer cancel()
+	}
+	err := h.skipEnded(taggedContext{ctx, deadline.In(c.tag)}, send, cmds)
+	if err == context.DeadlineExceeded && ctx.Err() != nil && c.ctx.Err() == nil {
+		return fail(cmds, timeoutError(nil))
+	}
+	return err
+}
+
+func (h hook) skipEnded(ctx context.Context, send func(context.Context) error, cmds []redis.Cmder) error {
 	for skipped := 0; ; skipped++ {
 		// A call under WATCH gets no other connection: its second attempt returns a wrapped error.
-		err := call(ctx)
+		err := send(ctx)
 		if _, unsent := err.(unsentError); !unsent || skipped == h.pooled {
 			return err
 		}
@@ -61,6 +99,3 @@ func (h hook) run(ctx context.Context, call func(context.Context) error, cmds ..
 		}
 	}
 }
-
-// unsentError means that a used connection has ended before any command of this call ran.
-type unsentError struct{ error }

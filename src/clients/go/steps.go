@@ -8,7 +8,6 @@ import (
 	"net"
 	"os"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 )
@@ -22,18 +21,12 @@ const (
 
 // run goes from node to node until the connection ends.
 func (c *conn) run(life context.Context) {
-	for attempts := 1; life.Err() == nil; attempts++ {
+	for wrong := 0; life.Err() == nil; {
 		err := c.visit(life)
-		c.mu.Lock()
-		c.link, c.open = nil, true
-		if c.failedAt.IsZero() {
-			c.failedAt = time.Now()
+		if wrong++; !c.cluster.seemsWrong(err) {
+			wrong = 0
 		}
-		if time.Since(c.failedAt) >= c.cluster.deadline || attempts >= len(c.cluster.given) && !c.cluster.reached() {
-			c.giveUp(fmt.Errorf("%w; check the cluster and the addresses; the last failure was at %s: %v", errNoNode, c.address, err))
-		}
-		c.address = c.cluster.next(c.address)
-		c.mu.Unlock()
+		c.failOver(err, wrong >= len(c.cluster.given))
 		select {
 		case <-life.Done():
 		case <-time.After(pause):
@@ -41,22 +34,49 @@ func (c *conn) run(life context.Context) {
 	}
 }
 
+// failOver chooses the next address, or gives up.
+func (c *conn) failOver(err error, allSeemWrong bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.link, c.open = nil, true
+	if c.failedAt.IsZero() {
+		c.failedAt = time.Now()
+	}
+	switch failing := time.Since(c.failedAt); {
+	case c.err != nil || c.endIfReplaced(c.cluster.currentID()):
+	case err == errReplaced:
+		c.address = c.cluster.next("")
+	case failing >= c.cluster.deadline || allSeemWrong && failing >= c.cluster.patience:
+		c.giveUp(lost(errNoNode, "check the cluster and the addresses; the last failure was at %s: %v", c.address, err))
+	default:
+		c.address = c.cluster.next(c.address)
+	}
+}
+
+// endIfReplaced needs the lock. No session carries over to another cluster.
+func (c *conn) endIfReplaced(id string) bool {
+	if c.clusterID == "" || c.clusterID == id {
+		return false
+	}
+	if err := c.outcome(errReplaced); err != errReplaced {
+		c.end(err)
+	} else {
+		c.end(errEnded) // so a call gets another connection
+	}
+	return true
+}
+
 // visit uses one node until it fails.
 func (c *conn) visit(life context.Context) error {
 	visit, leave := context.WithCancel(life)
 	defer leave()
-	deadline := time.Now().Add(silence)
-	dialing, cancel := context.WithDeadline(visit, deadline)
-	defer cancel()
-	link, err := c.cluster.dial(dialing, "tcp", c.address)
+	link, id, err := c.cluster.connect(visit, c.address, silence)
 	if err != nil {
 		return err
 	}
-	context.AfterFunc(visit, func() { link.Close() })
-	if err := c.cluster.greet(link, deadline); err != nil {
+	if err := c.resume(link, id); err != nil {
 		return err
 	}
-	c.resume(link)
 	reader := bufio.NewReaderSize(watchedLink{c, link}, 32<<10)
 	for worked := false; ; {
 		f, err := readFrame(reader)
@@ -65,7 +85,7 @@ func (c *conn) visit(life context.Context) error {
 		}
 		if f.kind == "DONE" && !worked {
 			worked = true
-			c.cluster.prefer(c.address)
+			c.cluster.prefer(id, c.address)
 		}
 		if err := c.apply(f); err != nil {
 			return err
@@ -86,16 +106,14 @@ func (c *conn) full() bool {
 	return len(c.inbox) > fullInbox
 }
 
-func (c *conn) resume(link net.Conn) {
+func (c *conn) resume(link net.Conn, id string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.link = link
-	message := appendMessage(nil, "RESUME", []byte(c.session), strconv.AppendUint(nil, c.number, 10), c.state)
-	rest := c.pending[:c.sent]
-	for ; len(rest) > piece; rest = rest[piece:] {
-		message = appendMessage(message, "PART", rest[:piece])
+	if c.err == nil && !c.endIfReplaced(id) {
+		c.link, c.clusterID = link, id
+		c.openStep(appendResume(nil, c.session, c.number, c.state, c.pending[:c.sent]))
 	}
-	c.openStep(message, rest)
+	return c.err
 }
 
 func (c *conn) apply(f frame) error {
@@ -109,6 +127,9 @@ func (c *conn) apply(f frame) error {
 		if !c.open || f.consumed > c.sent {
 			return fmt.Errorf("the node ended a step of %d bytes that it was not given", f.consumed)
 		}
+		if f.consumed < len(c.pending) || !c.reading {
+			c.ran |= effectsOf(c.pending, f.consumed) // the call may need further steps
+		}
 		c.number++
 		c.sent -= f.consumed
 		if c.pending = c.pending[f.consumed:]; len(c.pending) == 0 {
@@ -117,7 +138,7 @@ func (c *conn) apply(f frame) error {
 		if len(f.state) > 0 {
 			c.state = f.state
 		}
-		c.open, c.failedAt = false, time.Time{}
+		c.open, c.more, c.timedOut, c.failedAt = false, f.more, false, time.Time{}
 		if f.more {
 			c.openStep(nil, nil)
 		}
@@ -126,12 +147,12 @@ func (c *conn) apply(f frame) error {
 	case "PUSH":
 		c.deliver(f.data)
 	case "NODES":
-		c.cluster.learn(strings.Fields(string(f.data)))
+		c.cluster.learn(c.clusterID, strings.Fields(string(f.data)))
 	case "END":
 		c.deliver(f.data)
 		c.end(errEnded)
 	case "FAIL":
-		c.giveUp(fmt.Errorf("quorate: %s cannot continue the connection: %s", c.address, f.data))
+		c.end(c.outcome(lost(errFailed, "%s says: %s", c.address, f.data)))
 	}
 	return c.err
 }
@@ -147,13 +168,44 @@ func (c *conn) deliver(data []byte) {
 
 // sendQueued needs the lock.
 func (c *conn) sendQueued() {
-	if n := min(len(c.pending)-c.sent, piece); n > 0 && !c.open {
+	if n := min(len(c.pending)-c.sent, piece); n > 0 && !c.open && !c.mustWait() {
 		c.sent += n
 		c.openStep(nil, c.pending[c.sent-n:c.sent])
 	}
 }
 
-// openStep needs the lock. It leaves a failed write to the reading side, which may still get an END, and then finds the link broken or silent.
+// mustWait needs the lock. It keeps a write from overtaking an abandoned step.
+func (c *conn) mustWait() bool {
+	steps := abandoned.of(c.clusterID)
+	if len(steps) == 0 || effectsOf(c.pending, len(c.pending)) < writing {
+		c.heldAt = time.Time{}
+		return false
+	}
+	if c.heldAt.IsZero() {
+		c.heldAt = time.Now()
+	}
+	if !c.held {
+		c.held = true
+		go c.sendAfter(steps, c.heldAt.Add(c.cluster.deadline))
+	}
+	return true
+}
+
+func (c *conn) sendAfter(steps []*abandonedStep, deadline time.Time) {
+	err := c.cluster.await(c.life, steps, deadline)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch c.held = false; {
+	case c.err != nil || c.heldAt.IsZero():
+	case err != nil:
+		c.giveUp(lost(errNoNode, "the call has waited for an earlier write: %v", err))
+	case !c.endIfReplaced(c.cluster.currentID()):
+		c.sendQueued()
+	}
+}
+
+// openStep needs the lock. It leaves a failed write to the reading side, which may still get an END, and then finds the link broken
+// or silent.
 func (c *conn) openStep(before, data []byte) {
 	message := appendMessage(slices.Grow(before, len(data)+32), "STEP", data)
 	link := watchedLink{c, c.link}
@@ -167,7 +219,7 @@ func (c *conn) openStep(before, data []byte) {
 
 // watchedLink fails when a step is open and no byte moves. If none is open, it opens one, so that a subscriber misses a node that hangs.
 type watchedLink struct {
-	owner *conn
+	owner *conn // nil for an abandoned step
 	net.Conn
 }
 
@@ -180,7 +232,7 @@ func (l watchedLink) Read(p []byte) (int, error) {
 		if err := l.extend(); err != nil {
 			return 0, err
 		}
-		if n, err := l.Conn.Read(p); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) || !l.owner.wasIdle() {
+		if n, err := l.Conn.Read(p); n > 0 || !errors.Is(err, os.ErrDeadlineExceeded) || l.owner == nil || !l.owner.wasIdle() {
 			return n, err
 		}
 	}

@@ -42,7 +42,9 @@ func WithTries(limit int) TransactionOption {
 //
 // An error, a panic or the end of ctx rolls the transaction back. After a conflict, a failover or a connection that was lost before
 // COMMIT, work is called again. After an *UnknownOutcomeError, the transaction may have been committed.
-func RunTransaction[T any](ctx context.Context, client *redis.Client, work func(tx Tx) (T, error), options ...TransactionOption) (T, error) {
+func RunTransaction[T any](
+	ctx context.Context, client *redis.Client, work func(tx Tx) (T, error), options ...TransactionOption,
+) (T, error) {
 	var result, none T
 	t := tries{limit: defaultTries}
 	for _, apply := range options {
@@ -204,7 +206,7 @@ func (p *pin) observe(err error) error {
 		err = unknown.Cause
 		lost = !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)
 	}
-	if lost || errors.Is(err, errEnded) || errors.Is(err, errNoNode) {
+	if lost || errors.Is(err, errEnded) || errors.Is(err, errNoNode) || errors.Is(err, errFailed) {
 		p.setback = outage
 	}
 	p.broken = fmt.Errorf("quorate: the transaction has failed, and nothing was committed: %w", err)
@@ -243,7 +245,8 @@ func (p *pin) guard(send func() error, cmds ...redis.Cmder) error {
 	}
 	for _, cmd := range cmds {
 		if name := cmd.Name(); p.broken == nil && (name == "commit" || name == "rollback" || name == "reset") {
-			p.broken = fmt.Errorf("quorate: %s is not allowed in RunTransaction; return nil to commit, or an error to roll back", strings.ToUpper(name))
+			const advice = "return nil to commit, or an error to roll back"
+			p.broken = fmt.Errorf("quorate: %s is not allowed in RunTransaction; %s", strings.ToUpper(name), advice)
 		}
 	}
 	if p.broken != nil {

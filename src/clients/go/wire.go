@@ -15,6 +15,10 @@ const (
 	piece   = 512 << 10
 	silence = 3 * time.Second
 	pause   = 100 * time.Millisecond
+
+	defaultReadTimeout = 5 * time.Second
+	quickGreeting      = 250 * time.Millisecond
+	forgetAfter        = 10 * time.Minute
 )
 
 type frame struct {
@@ -38,6 +42,26 @@ func appendBulk(to, arg []byte) []byte {
 	return append(append(to, arg...), "\r\n"...)
 }
 
+// appendResume appends all that precedes the last piece of a step at a new node, and returns that piece, too.
+func appendResume(to []byte, session string, number uint64, state, sent []byte) (message, last []byte) {
+	to = appendMessage(to, "RESUME", []byte(session), strconv.AppendUint(nil, number, 10), state)
+	for ; len(sent) > piece; sent = sent[piece:] {
+		to = appendMessage(to, "PART", sent[:piece])
+	}
+	return to, sent
+}
+
+// refusal is a line other than a status.
+type refusal string
+
+func (r refusal) Error() string { return fmt.Sprintf("the node replied %q", string(r)) }
+
+// passes tells whether the line comes from a node that may serve later.
+func (r refusal) passes() bool {
+	code, _, _ := strings.Cut(string(r), " ")
+	return code == "-CLUSTERDOWN" || code == "-LOADING" || code == "-TRYAGAIN"
+}
+
 // readLine returns the text of a status line.
 func readLine(r *bufio.Reader) (string, error) {
 	line, err := r.ReadSlice('\n')
@@ -46,7 +70,7 @@ func readLine(r *bufio.Reader) (string, error) {
 	}
 	line = bytes.TrimSpace(line)
 	if len(line) < 2 || line[0] != '+' {
-		return "", fmt.Errorf("the node replied %q", line)
+		return "", refusal(line)
 	}
 	return string(line[1:]), nil
 }

@@ -26,6 +26,8 @@ type config struct {
 	Resp3, Plain       bool
 	Sentinel, Cache    bool
 	Deadline           int `json:"deadline_ms"`
+	Timeout            int `json:"timeout_ms"`
+	URL                string
 }
 
 type request struct {
@@ -35,6 +37,7 @@ type request struct {
 	Keys                     []string
 	Commands                 [][]any
 	Workers, Rounds, Tries   int
+	Count                    int
 	Swallow, Pipelined       bool
 	Fail                     string
 }
@@ -45,6 +48,7 @@ type driver struct {
 	subscription *redis.PubSub
 	messages     <-chan *redis.Message
 	load         *load
+	abandon      func()        // ends the command of `begin`
 	latest       *atomic.Value // the Tx of the last function
 }
 
@@ -67,6 +71,14 @@ func must(err error) {
 
 func open(c config) driver {
 	options := &redis.Options{Username: c.User, Password: c.Password, DB: c.DB, Protocol: 2}
+	if c.URL != "" {
+		var err error
+		c.Nodes, options, err = quorate.ParseURL(c.URL)
+		must(err)
+		options.Protocol = 2
+	}
+	timeout := time.Duration(c.Timeout) * time.Millisecond
+	options.DialTimeout, options.ReadTimeout, options.WriteTimeout = timeout, timeout, timeout
 	if c.Resp3 {
 		options.Protocol = 3
 	}
@@ -126,6 +138,14 @@ func (d *driver) handle(ctx context.Context, r request) (any, error) {
 		return d.transactions(ctx, r)
 	case "late":
 		return d.latest.Load().(quorate.Tx).Do(ctx, r.Args...).Result()
+	case "begin":
+		d.begin(ctx, r.Args)
+		return "OK", nil
+	case "abandon":
+		d.abandon()
+		return "OK", nil
+	case "burst":
+		return d.burst(ctx, r.Key, r.Count), nil
 	case "subscribe":
 		d.subscription = d.client.Subscribe(ctx, r.Channel)
 		_, err := d.subscription.Receive(ctx)
@@ -146,6 +166,35 @@ func (d *driver) handle(ctx context.Context, r request) (any, error) {
 		return d.load, nil
 	}
 	return nil, fmt.Errorf("unknown op %q", r.Op)
+}
+
+func (d *driver) begin(ctx context.Context, args []any) {
+	ctx, cancel := context.WithCancel(ctx)
+	var running sync.WaitGroup
+	client := d.client
+	running.Go(func() {
+		if err := client.Do(ctx, args...).Err(); !errors.Is(err, context.Canceled) {
+			log.Printf("%v has ended before it was abandoned: %v", args, err)
+		}
+	})
+	d.abandon = func() { cancel(); running.Wait() }
+}
+
+func (d *driver) burst(ctx context.Context, key string, count int) []string {
+	var mu sync.Mutex
+	var calls sync.WaitGroup
+	failures := []string{}
+	for range count {
+		calls.Go(func() {
+			if err := d.client.Incr(ctx, key).Err(); err != nil {
+				mu.Lock()
+				defer mu.Unlock()
+				failures = append(failures, err.Error())
+			}
+		})
+	}
+	calls.Wait()
+	return failures
 }
 
 func batch(ctx context.Context, pipe redis.Pipeliner, commands [][]any) (any, error) {
