@@ -10,7 +10,10 @@ import multiprocessing
 import pathlib
 import pickle
 import queue
+import subprocess
+import sys
 import tempfile
+import traceback
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
@@ -146,6 +149,133 @@ class Package(unittest.TestCase):
 
         self.assertRaises(asyncio.CancelledError, asyncio.run, run())
         self.assertEqual(self.cluster.call("EXISTS", self.key), 0)
+
+    def hang(self, is_hanging=True):
+        for proxy in self.net.proxies:
+            proxy.is_silent = is_hanging
+        self.net.mute_all()
+
+    def test_urls_name_several_nodes(self):
+        for url, nodes in (
+            ("redis://shop:p%40ss,word@a:1,b,[::1]:3/3", ["a:1", "b:6379", "[::1]:3"]),
+            ("rediss://shop:p%40ss,word@[::1]/3?node=b:2&node=[::2]:3", ["[::1]:6379", "b:2", "[::2]:3"]),
+            ("redis://?db=3&username=shop&password=p@ss,word", ["localhost:6379"]),
+        ):
+            for kind in (quorate.Redis, quorate.asyncio.Redis, quorate.ConnectionPool, quorate.asyncio.ConnectionPool):
+                made = kind.from_url(url, deadline=7)
+                pool = getattr(made, "connection_pool", made)
+                options = pool.connection_kwargs
+                self.assertEqual([options["cluster"].given, options["cluster"].deadline], [nodes, 7])
+                self.assertEqual([options["username"], options["password"], options["db"]], ["shop", "p@ss,word", 3])
+                self.assertEqual("SSL" in pool.connection_class.__name__, url.startswith("rediss"))
+
+    def test_errors_about_urls_show_no_password(self):
+        ends = ("@a:1,,b:2", "@a:x", "/x@a:1", "?x@a:1", "#x@a:1", "", "@a:1?node=", "@a:1?deadline=soon", "@[::1")
+        for url in [f"redis://shop:{self.key}{end}" for end in ends] + [f"http://:{self.key}@a"]:
+            for make in (quorate.Redis.from_url, quorate.Redis):
+                with self.assertRaises(ValueError) as caught:
+                    make(url)
+                self.assertNotIn(self.key, "".join(traceback.format_exception(caught.exception)))
+
+    def test_a_plain_client_with_our_pool_ends_only_reads_at_the_timeout(self):
+        """As in Django. The pool has to connect before it knows the command."""
+        pool = quorate.ConnectionPool.from_url(f"redis://{self.net.addresses[0]}", socket_timeout=0.2, health_check_interval=30)
+        client = self.enterContext(redis.Redis.from_pool(pool))
+        self.hang()
+        self.assertRaises(redis.TimeoutError, client.get, self.key)
+        with ThreadPoolExecutor() as threads:
+            write = threads.submit(client.incr, self.key)
+            wait_until("the write has outlasted the timeout", lambda: len(self.net.heard()) > 2)
+            self.hang(False)
+            self.assertEqual(write.result(), 1)
+
+    def test_a_full_pool_ends_only_reads_at_the_timeout(self):
+        for pool in (redis.ConnectionPool(max_connections=1, socket_timeout=0.1), redis.BlockingConnectionPool(1, socket_timeout=0.1)):
+            self.key = uuid.uuid4().hex
+            client = self.client(connection_pool=pool)
+            with ThreadPoolExecutor() as threads:
+                pop = threads.submit(client.blpop, self.key)
+                self.wait_until_sent()
+                writes = [threads.submit(client.incr, f"{self.key}:n"), threads.submit(quorate.run_transaction, client, self.add)]
+                for _ in range(3):
+                    self.assertRaises(redis.TimeoutError, client.get, self.key)
+                self.assertFalse(any(write.done() for write in writes))
+                self.cluster.call("RPUSH", self.key, "a")
+                self.assertEqual([pop.result()[1], sorted(write.result() for write in writes)], [b"a", [1, 2]])
+            self.assertEqual(client.incr(f"{self.key}:n"), 3)
+
+    def add(self, client):
+        return client.incr(f"{self.key}:n")
+
+    def test_a_full_pool_of_asyncio_ends_only_reads_at_the_timeout(self):
+        async def run():
+            async with quorate.asyncio.Redis(self.net.addresses, max_connections=1, socket_timeout=0.1) as client:
+                pop = asyncio.create_task(client.blpop(self.key))
+                await asyncio.to_thread(self.wait_until_sent)
+                calls = (self.add(client), self.add(client), quorate.asyncio.run_transaction(client, self.add))
+                cancelled, *writes = map(asyncio.create_task, calls)
+                for _ in range(3):
+                    with self.assertRaises(redis.TimeoutError):
+                        await client.get(self.key)
+                cancelled.cancel()
+                self.cluster.call("RPUSH", self.key, "a")
+                return [(await pop)[1], sorted(await asyncio.gather(*writes)), await self.add(client)]
+
+        self.assertEqual(asyncio.run(run()), [b"a", [1, 2], 3])
+
+    def test_a_full_pool_ends_a_write_at_the_deadline(self):
+        client = self.client(max_connections=1, deadline=0.1)
+        with client.client():
+            self.assertRaisesRegex(redis.ConnectionError, "busy", client.incr, self.key)
+        self.assertEqual(client.incr(self.key), 1)
+
+    def test_a_lone_exec_is_a_write(self):
+        client = self.client(single_connection_client=True, socket_timeout=1)
+        client.execute_command("MULTI")
+        client.execute_command("INCR", self.key)
+        with self.net.cutting(Place.SILENCE, word="EXEC", times=1):
+            self.assertEqual(client.execute_command("EXEC"), [1])
+
+    def test_a_connection_that_is_lost_after_watch_is_no_conflict(self):
+        """arq takes a conflict for a duplicate, and drops the job."""
+
+        async def run():
+            async with quorate.asyncio.Redis(self.net.addresses, deadline=0.1) as client, client.pipeline() as pipeline:
+                await pipeline.watch(self.key)
+                self.net.proxies[0].is_down = True
+                self.net.cut_all()
+                await asyncio.to_thread(wait_until, "it has given up", pipeline.connection._reader.at_eof)
+                pipeline.multi()
+                await pipeline.incr(self.key).execute()
+
+        self.assertRaises(redis.ConnectionError, asyncio.run, run())
+
+    def test_a_process_settles_its_step_before_it_exits(self):
+        program = """if True:
+            import asyncio, sys, quorate
+            async def main():
+                pop = asyncio.create_task(quorate.asyncio.Redis(sys.argv[1]).lpop(sys.argv[2]))
+                await asyncio.to_thread(sys.stdin.read)
+            asyncio.run(main())
+        """
+        self.cluster.call("RPUSH", self.key, "a")
+        command = [sys.executable, "-c", program, self.net.addresses[0], self.key]
+        with self.net.cutting(Place.SILENCE, word=self.key, times=1) as cuts, subprocess.Popen(command, stdin=subprocess.PIPE):
+            wait_until("the element is popped", lambda: cuts.ids)
+        self.assertEqual(self.cluster.call("LRANGE", self.key, 0, -1), ["a"])
+
+    def test_a_child_process_waits_for_the_abandoned_step_of_its_parent(self):
+        client = self.client(deadline=0.2)
+        client.ping()
+        self.net.refuses_abandons = True
+        with self.net.cutting(Place.LATE_REQUEST, word="old", times=1, then=lambda link: self.net.banned.add(link.session)):
+            self.assertRaises(quorate.UnknownOutcomeError, client.set, self.key, "old")
+            direct = quorate.Redis(f"127.0.0.1:{self.cluster.ports[0]}")
+            child = multiprocessing.get_context("fork").Process(target=direct.set, args=[self.key, "new"])
+            child.start()
+            child.join()
+        self.net.refuses_abandons = False
+        self.assertEqual([child.exitcode, self.client().getdel(self.key)], [0, b"new"])
 
     def test_bad_arguments_are_refused(self):
         for arguments in ([[]], [["127.0.0.1"]], [["127.0.0.1:65536"]], [self.net.addresses, 0]):

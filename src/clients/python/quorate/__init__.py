@@ -1,9 +1,9 @@
 """redis-py for Quorate: fails over between nodes, and runs each write once."""
 
 from . import asyncio
-from ._blocking import Redis
+from ._blocking import ConnectionPool, Redis
+from ._errors import UnknownOutcomeError
 from ._load import get_or_load
-from ._session import UnknownOutcomeError
 from ._transaction import run_transaction
 
-__all__ = ["Redis", "UnknownOutcomeError", "asyncio", "get_or_load", "run_transaction"]
+__all__ = ["ConnectionPool", "Redis", "UnknownOutcomeError", "asyncio", "get_or_load", "run_transaction"]

@@ -1,153 +1,31 @@
 """The client for threads."""
 
-import contextlib
-import os
-import selectors
 import socket
 import threading
-import time
-import weakref
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from functools import cache, partial
+from typing import Any, ClassVar, cast
 
 import redis
 from redis.retry import Retry
 
-from ._pool import adapt, fixed_options
-from ._session import HELLO, PAUSE_SECONDS, SILENCE_SECONDS, Cluster, EndedError, Session, split
+from ._abandon import Route
+from ._call import CALL, Call
+from ._cluster import DEADLINE_SECONDS, Cluster, split
+from ._errors import EndedError
+from ._options import fixed_options, patience, read_timeout, refuse_unwatch
+from ._pool import adapt, call_of_stand_in, no_slot, note_loan, seconds_for_slot
+from ._slots import Slots
+from ._socket import Socket
+from ._url import for_redis_py
 
-READ_BYTES = 64 << 10  # more than a TLS record, so that none stays half read where a selector can't see it
-Selector = getattr(selectors, "PollSelector", selectors.SelectSelector)
 
-
-class Socket:
-    """What redis-py needs of a socket. While one thread reads, others may write or close, as is usual with pub/sub."""
-
-    def __init__(self, owner: "Connection", cluster: Cluster, is_patient: bool) -> None:
-        self._owner: Connection = weakref.proxy(owner)
-        self._inbox = bytearray()
-        self.session = Session(cluster, self._inbox.extend, is_patient)
-        self._tcp: socket.socket | None = None
-        self._selector = Selector()
-        self._timeout: float | None = None
-        self._moved_at = 0.0
-        self._pid = os.getpid()
-        self._reading = threading.Lock()  # its holder waits for the node, and fails over
-        self._writing = threading.Lock()  # guards the session, and the order of its output
-
-    def settimeout(self, timeout: float | None) -> None:
-        self._timeout = timeout
-
-    def sendall(self, data: bytes) -> None:
-        if self._pid != os.getpid():
-            raise EndedError("the connection belongs to the parent process; connect again")
-        session = self.session
-        with self._writing:
-            self._send(session.write(data))
-        # The caller of `subscribe` may not read for long, so its command must not stay behind an open step.
-        if session.queued and not self._reading.locked():
-            with self._reading:
-                while session.queued and not session.error:
-                    self._advance(None)
-
-    def recv(self, size: int) -> bytearray:
-        if not self.wait(self._timeout):
-            raise TimeoutError("timed out")
-        data = self._inbox[:size]
-        del self._inbox[: len(data)]
-        return data
-
-    def recv_into(self, buffer: bytearray) -> int:
-        data = self.recv(len(buffer))
-        buffer[: len(data)] = data
-        return len(data)
-
-    def wait(self, timeout: float | None) -> bool:
-        """Returns whether there is data. It completes a failover despite the timeout, since a cache must see the invalidation."""
-        if timeout == 0 and self._reading.locked():
-            return False
-        session, end = self.session, None if timeout is None else time.monotonic() + timeout
-        with self._reading:
-            while not self._inbox:
-                if session.error:
-                    self.close()
-                    raise session.take_error()
-                left = None if end is None or session.is_resuming else end - time.monotonic()
-                if not self._advance(left) and left is not None and left <= 0:
-                    return False
-        return True
-
-    def shutdown(self, how: int) -> None:
-        # A forked child shares the connection with its parent. The garbage collector may get here while this thread holds the lock.
-        if self._pid == os.getpid() and self._writing.acquire(blocking=False):
-            try:
-                self._send(self.session.farewell())
-            finally:
-                self._writing.release()
-        self.session.give_up("the client was closed")
-        if tcp := self._tcp:
-            tcp.shutdown(how)
-
-    def close(self) -> None:
-        self.session.give_up("the client was closed")
-        self._drop()
-
-    def _drop(self) -> None:
-        tcp, self._tcp = self._tcp, None
-        if tcp:
-            tcp.close()
-
-    def _advance(self, timeout: float | None) -> bool:
-        """Takes the node's next bytes or its failure. Returns false if nothing has happened."""
-        try:
-            data = self._read(self._tcp or self._dial(), timeout)
-            with self._writing:
-                if data:
-                    self._moved_at = time.monotonic()
-                    self._send(self.session.receive(data))
-                elif time.monotonic() - self._moved_at >= SILENCE_SECONDS:
-                    self._send(self.session.after_silence())
-            return bool(data) or self.session.is_resuming
-        except OSError as error:
-            with self._writing:
-                self._drop()
-                self.session.fail(error)
-            return True
-
-    def _dial(self) -> socket.socket:
-        if self.session.failures > 1:
-            time.sleep(PAUSE_SECONDS)
-        tcp = self._owner.dial(self.session.address)
-        tcp.settimeout(SILENCE_SECONDS)
-        self._selector = Selector()
-        self._selector.register(tcp, selectors.EVENT_READ)
-        self._tcp = tcp
-        self._send(HELLO)
-        return tcp
-
-    def _read(self, tcp: socket.socket, timeout: float | None) -> bytes:
-        if timeout is not None and not self._selector.select(min(timeout, SILENCE_SECONDS)):
-            return b""
-        try:
-            data = tcp.recv(READ_BYTES)
-        except TimeoutError:
-            return b""
-        if not data:
-            raise OSError("the node has closed the connection")
-        return data
-
-    def _send(self, data: bytes) -> None:
-        if not data or not (tcp := self._tcp):
-            return
-        rest = memoryview(data)
-        try:
-            while rest:  # the timeout of `sendall` would also end a transfer that makes progress
-                rest = rest[tcp.send(rest[:READ_BYTES]) :]
-            self._moved_at = time.monotonic()
-        except OSError:
-            # The reader finds the node's last frames, and then the failure. The override in `SSLSocket` would switch TLS off.
-            with contextlib.suppress(OSError):
-                socket.socket.shutdown(tcp, socket.SHUT_RDWR)
+def _dial(kind: Any, options: dict[str, Any], address: str, seconds: float) -> socket.socket:
+    """By a plain connection of redis-py, since an abandoned step outlives its own."""
+    host, port = split(address)
+    own = {"host": host, "port": port, "socket_timeout": seconds, "socket_connect_timeout": seconds}
+    tcp: socket.socket = kind(**options | own)._connect()
+    return tcp
 
 
 class Connection(redis.Connection):
@@ -155,22 +33,45 @@ class Connection(redis.Connection):
 
     def __init__(self, cluster: Cluster, **options: Any) -> None:
         super().__init__(**options | fixed_options(Retry))
-        self._cluster = cluster
-        self._is_patient = True
-
-    def dial(self, address: str) -> socket.socket:
-        self.host, self.port = split(address)
-        tcp: socket.socket = super()._connect()
-        return tcp
+        kind = redis.SSLConnection if isinstance(self, redis.SSLConnection) else redis.Connection
+        for_tcp = {name: value for name, value in options.items() if name.startswith(("socket_", "ssl_"))}
+        self._route = Route(cluster, partial(_dial, kind, for_tcp))
+        self._read_timeout, self._own_retry = read_timeout(options), options.get("retry")
+        self.waited = 0.0  # for the pool, on behalf of the next request
+        self.is_idle = False  # in a pool
+        self.take_place: Callable[[], None] | None = None  # of a stand-in
 
     def _connect(self) -> Socket:
-        resumable = Socket(self, self._cluster, self._is_patient)
-        self._is_patient = True
-        resumable.wait(0)
+        if self.take_place:
+            self.take_place()
+        resumable = Socket(self._route, cache(partial(patience, self._own_retry)))
+        try:
+            resumable.wait(0)
+        except BaseException:
+            resumable.close()
+            raise
         return resumable
 
     def send_packed_command(self, command: Any, check_health: bool = True) -> None:
-        super().send_packed_command([b"".join(command)], check_health)  # one step for a whole pipeline
+        request = b"".join(command)  # one step for a whole pipeline
+        if not self._sock:
+            refuse_unwatch(request)
+        token = CALL.set(CALL.get() or Call(request, self._read_timeout, self.waited))
+        self.waited = 0.0
+        try:
+            super().send_packed_command([request], check_health)
+        finally:
+            CALL.reset(token)
+
+    def read_response(self, *args: Any, **options: Any) -> Any:
+        resumable = self._sock
+        try:
+            return super().read_response(*args, **options)
+        except (ValueError, AttributeError) as error:
+            # Before redis-py 8, the parser trips over its closed buffer if another thread has disconnected.
+            if resumable and resumable.session.error and isinstance(error.__context__, redis.RedisError):
+                raise error.__context__ from None
+            raise
 
     def can_read(self, timeout: float | None = 0) -> bool:
         """The parser for hiredis would poll a descriptor, which is also readable for frames without data."""
@@ -180,30 +81,127 @@ class Connection(redis.Connection):
         resumable, hiredis, buffer = self._sock, getattr(parser, "_reader", None), parser._buffer
         if not resumable or not (hiredis or hasattr(buffer, "unread_bytes")):
             raise redis.ConnectionError("the client was closed")
-        try:
-            return bool(hiredis.has_data() if hiredis else buffer.unread_bytes()) or resumable.wait(timeout)
-        except redis.ConnectionError:
-            self._is_patient = not resumable.session.is_overdue  # the pool connects again at once, and must not wait for a second deadline
-            raise
+        call = CALL.get()
+        if not call and self.is_idle:  # a hit in the client-side cache looks for invalidations here
+            call = Call(b"", self._read_timeout)
+        if call and resumable.session.is_replaced:
+            raise EndedError("another cluster has replaced that of this connection; connect again")
+        return bool(hiredis.has_data() if hiredis else buffer.unread_bytes()) or resumable.wait(timeout, call)
 
 
 class SSLConnection(Connection, redis.SSLConnection):
     pass
 
 
+class ConnectionPool(redis.ConnectionPool):
+    """A pool of resumable connections, for frameworks that make their own client. It takes the arguments of `quorate.Redis`."""
+
+    _CLASSES: ClassVar = {redis.Connection: Connection, redis.SSLConnection: SSLConnection}
+
+    def __init__(self, *args: Any, nodes: Iterable[str] | None = None, deadline: float = DEADLINE_SECONDS, **options: Any) -> None:
+        super().__init__(*args, **options)
+        adapt(self, nodes, deadline, ConnectionPool)
+
+    @classmethod
+    def from_url(cls, url: str, **options: Any) -> Any:
+        url, options = for_redis_py(url, options)
+        return super().from_url(url, **options)
+
+    def reset(self) -> None:
+        self._slots = Slots()
+        super().reset()
+
+    def get_connection(self, *args: Any, **options: Any) -> Any:
+        call, get = Call(b"", read_timeout(self.connection_kwargs)), partial(super().get_connection, *args, **options)
+        try:
+            connection = self._borrow(get, call)
+        except redis.TimeoutError as error:
+            connection = self.connection_class(**self.connection_kwargs)
+            connection.take_place = partial(self._seat, connection, get, error)
+            self._slots.stand_ins[connection] = None
+        note_loan(connection, call)
+        return connection
+
+    def release(self, connection: Any) -> None:
+        self._checkpid()
+        slots = self._slots
+        if connection in slots.stand_ins:
+            connection.take_place = None
+            connection.disconnect()
+            if not (connection := slots.stand_ins.pop(connection)):
+                return
+        has_slot = connection in slots.lent
+        slots.lent.discard(connection)
+        getattr(connection, "_conn", connection).is_idle = True
+        try:
+            super().release(connection)
+        finally:
+            if has_slot:
+                slots.free()
+
+    def disconnect(self, inuse_connections: bool = True) -> None:
+        if inuse_connections:
+            super().disconnect()  # a `BlockingConnectionPool` of older versions takes no argument
+            for connection in list(self._slots.stand_ins):
+                connection.disconnect()
+        else:
+            super().disconnect(inuse_connections)
+
+    def _borrow(self, get: Callable[[], Any], call: Call) -> Any:
+        self._checkpid()
+        slots = self._slots
+        if not slots.take(self.max_connections):
+            self._await_slot(slots, call)
+        token = CALL.set(call)
+        try:
+            connection = get()
+        except BaseException:
+            slots.free()
+            raise
+        finally:
+            CALL.reset(token)
+        slots.lent.add(connection)
+        return connection
+
+    def _await_slot(self, slots: Slots, call: Call) -> None:
+        granted = threading.Event()
+        if slots.take(self.max_connections, granted.set):
+            return
+        try:
+            if not granted.wait(seconds_for_slot(self, call)):
+                raise no_slot(self, call)
+        except BaseException:
+            slots.withdraw(granted.set)
+            raise
+
+    def _seat(self, stand_in: Connection, get: Callable[[], Any], error: redis.TimeoutError) -> None:
+        place = self._borrow(get, call_of_stand_in(error))
+        self._slots.stand_ins[stand_in], stand_in.take_place = place, None
+        place.disconnect()
+
+
 class Redis(redis.Redis):
     """A `redis.Redis` that knows `nodes`, each as "host:port", and tries to fail over for `deadline` seconds.
 
-    `options` are those of redis-py. Its timeouts and retries have no effect. Without `nodes`, the first node is the options' or the pool's.
+    `options` are those of redis-py, but `socket_timeout` ends only reads. Without `nodes`, the first node is the options' or the pool's.
     """
 
-    def __init__(self, nodes: Iterable[str] | None = None, deadline: float = 30, **options: Any) -> None:
+    def __init__(self, nodes: Iterable[str] | None = None, deadline: float = DEADLINE_SECONDS, **options: Any) -> None:
         pool = options.pop("connection_pool", None)
         owns_pool = pool is None
         if owns_pool:  # in a client of its own, since ours may connect in the constructor
             lazy: dict[str, Any] = {**options, "single_connection_client": False}
             maker = redis.Redis(**lazy)
             pool, maker.auto_close_connection_pool = maker.connection_pool, False
-        adapt(pool, nodes, deadline, {redis.Connection: Connection, redis.SSLConnection: SSLConnection})
+        adapt(pool, nodes, deadline, ConnectionPool)
         super().__init__(connection_pool=pool, **options)
         self.auto_close_connection_pool = owns_pool
+        if single := cast("Connection | None", getattr(self.connection, "_conn", self.connection)):
+            single.waited = 0.0  # the constructor is no part of the first call, and waits like a write
+            single.connect()
+
+    @classmethod
+    def from_url(cls, url: str, **options: Any) -> "Redis":
+        """Also takes `redis://h1:7001,h2:7002/0` and `redis://h1:7001/0?node=h2:7002`, and `deadline` in the query or as an option."""
+        url, options = for_redis_py(url, options)
+        return cast(Redis, super().from_url(url, **options))

@@ -1,94 +1,96 @@
 """The client's side of Quorate's docs/resumable.md, without any I/O."""
 
-import re
+import math
 import secrets
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterator
 
 import redis
 
-SILENCE_SECONDS = 3.0
-PAUSE_SECONDS = 0.1
-PIECE_BYTES = 512 << 10
-LINE_BYTES = 64 << 10
-HELLO = b"*2\r\n$5\r\nHELLO\r\n$9\r\nRESUMABLE\r\n"
-QUIT = b"*1\r\n$4\r\nQUIT\r\n"
-RESUME = b"*4\r\n$6\r\nRESUME\r\n$32\r\n%b\r\n$%d\r\n%d\r\n$%d\r\n%b\r\n"
-PIECE = b"*2\r\n$4\r\n%b\r\n$%d\r\n%b\r\n"
-HEADER = re.compile(rb"\+(\S+) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20})\r\n")
+from ._abandon import Route, Step, abandon, backlog_of, forget
+from ._call import CALL
+from ._commands import has_write
+from ._errors import EndedError, UnknownOutcomeError
+from ._wire import HEADER, LINE_BYTES, PIECE, PIECE_BYTES, QUIT, SILENCE_SECONDS, message, resume
+
+STARTING = ("CLUSTERDOWN", "LOADING", "TRYAGAIN")
+WATCH = b"\r\n$5\r\nWATCH\r\n"
+END_OF_WATCH = (b"*1\r\n$4\r\nEXEC\r\n", b"*1\r\n$7\r\nUNWATCH\r\n", b"*1\r\n$7\r\nDISCARD\r\n")
+POLL_SECONDS_MIN, POLL_SECONDS_MAX = 0.001, 0.05
 
 
-class UnknownOutcomeError(redis.RedisError):
-    """The commands may or may not have run. `TXN STATUS` with `id` tells which. It is no `ConnectionError`, since those get retried."""
-
-    def __init__(self, id: str, reason: str) -> None:
-        super().__init__(id, reason)
-        self.id = id
-
-    def __str__(self) -> str:
-        return f"the outcome is unknown; ask TXN STATUS {self.id} before you repeat a write. Last failure: {self.args[1]}"
-
-
-class EndedError(redis.ConnectionError):
-    """The connection has ended, and the current request hasn't run. This is the only error that redis-py may retry."""
-
-
-def split(address: str) -> tuple[str, int]:
-    match = re.fullmatch(r"(?:\[(.+)\]|([^\s:/,]+)):(\d{1,5})", address)
-    if not match or not 0 < int(match[3]) < 65536:
-        raise ValueError(f"{address!r} is no address of a node: write host:port, or [host]:port for IPv6")
-    return match[1] or match[2], int(match[3])
-
-
-@dataclass
-class Cluster:
-    """What the connections of a client share. It has no lock, so that it survives `fork` and `pickle`."""
-
-    given: list[str]
-    deadline: float
-    learnt: list[str] = field(default_factory=list, compare=False)
-    id: str | None = field(default=None, compare=False)
-    worked_last: str | None = field(default=None, compare=False)
-
-    def after(self, address: str) -> str:
-        known = list(dict.fromkeys(self.given + self.learnt))
-        return known[(known.index(address) + 1) % len(known) if address in known else 0]
+class _ReplacedError(OSError):
+    """The address leads to the cluster that has replaced ours."""
 
 
 class Session:
-    """One resumable connection. Its owner connects to `address`, sends `HELLO`, and then whatever `write` and `receive` return."""
+    """One resumable connection. Its owner connects to `address`, sends `HELLO`, and then whatever `write` and `receive` return.
 
-    def __init__(self, cluster: Cluster, deliver: Callable[[bytearray], None], is_patient: bool = True) -> None:
-        self.address = cluster.worked_last or cluster.given[0]
+    `patience` gives the seconds for which redis-py alone would try an address that refuses the connection.
+    """
+
+    def __init__(self, route: Route, deliver: Callable[[bytearray], None], patience: Callable[[], float]) -> None:
+        self.address = route.cluster.preferred or route.cluster.given[0]
         self.queued = bytearray()
         self.is_open = True  # a step, or the way to the first one
         self.is_resuming = True  # no step has ended at this address yet, or since a silence
         self.failures = 0  # since the last DONE
-        self.is_overdue = False
+        self.call = CALL.get()  # the one that waits for the open step
         self.error: redis.RedisError | None = None  # set when the session is over
-        self._cluster = cluster
+        self._route, self._cluster = route, route.cluster
         self._deliver = deliver
-        self._is_patient = is_patient
+        self._patience: Callable[[], float] | None = patience  # None once an address was worth waiting for
+        self._cluster_id = ""
         self._name = secrets.token_hex(16)
         self._number = 1
         self._state = b""
         self._sent = bytearray()
         self._input = bytearray()
+        self._greeted_by: str | None = None  # the last address that got `sent`
         self._is_greeted = False
+        self._claim: tuple[str, str] | None = None  # the old and the new id, while the node owes the answer to REPLACES
         self._has_replies = False  # since the last write
+        self._is_asking = False  # the call's own request was written, not just its handshake
+        self._is_watching = False
+        self._ends_watch = False  # the last request does, once it is answered
         self._failed_at = 0.0
+        self._last_failure = ""
+
+    @property
+    def is_replaced(self) -> bool:
+        return self._number > 1 and self._cluster_id != self._cluster.id
+
+    def pauses_before(self, data: bytes) -> Iterator[float]:
+        """The seconds to sleep, until `data` can't be overtaken by an abandoned step. Polling serves threads and all event loops alike."""
+        if self.error or not backlog_of(self._cluster_id) or not has_write(self._sent + self.queued + data):
+            return
+        began, pause = time.monotonic(), POLL_SECONDS_MIN
+        end = began + max(self._cluster.deadline, SILENCE_SECONDS)  # a short deadline doesn't count while a node may be at work
+        while backlog := backlog_of(self._cluster_id):
+            now = time.monotonic()
+            if now >= end or (now - began >= self._cluster.deadline and backlog.has_failed_at(self._cluster.addresses(), began)):
+                raise redis.ConnectionError(f"the write was not sent, since no node has settled an earlier one. {backlog.last_failure}")
+            backlog.urge(self._route, end)
+            yield pause
+            pause = min(2 * pause, POLL_SECONDS_MAX)
+            if self.error:
+                raise self.take_error()
 
     def write(self, data: bytes) -> bytes:
         if self.error:
             raise self._ended()
-        self._has_replies = False
+        call = self.call = CALL.get()
+        self._has_replies, self._is_asking = False, call is not None and call.request is data
+        if self._is_watching:
+            self._ends_watch = data.endswith(END_OF_WATCH)
+        elif data.find(WATCH, 0, 24) > 0:
+            self._is_watching, self._ends_watch = True, False
         self.queued += data
         return b"" if self.is_open else self._open_step()
 
     def receive(self, data: bytes) -> bytes:
         """Raises `OSError` if the owner has to fail over."""
-        buffer, output = self._input, b""
+        buffer, output, has_progress = self._input, b"", False
         buffer += data
         while buffer and not self.error:
             header = HEADER.match(buffer) if self._is_greeted else None
@@ -96,6 +98,7 @@ class Session:
                 kind, consumed, more, state_size, data_size = header.groups()
                 middle = header.end() + int(state_size)
                 end = middle + int(data_size)
+                has_progress |= end > middle and kind == b"DONE"
                 if len(buffer) < end:
                     break
                 if kind == b"DONE":
@@ -108,6 +111,8 @@ class Session:
             else:
                 break
             del buffer[:end]
+        if has_progress and self.call and self._is_asking:  # as in redis-py, the timeout doesn't end a long reply that is arriving
+            self.call.end = time.monotonic() + self.call.timeout
         return output
 
     def after_silence(self) -> bytes:
@@ -117,18 +122,34 @@ class Session:
         self.is_resuming = True
         return self._open_step()
 
-    def fail(self, cause: object) -> None:
+    def seconds_left(self) -> float:
+        """Until the call times out. This parses the request, whereas `call.end` is a lower bound that costs nothing."""
+        left = self.call.left() if self.call and self.is_open else math.inf
+        if left < math.inf and (has_write(self._sent) or has_write(self.queued)):  # of an earlier call, as before a lone EXEC
+            self.call, left = None, math.inf
+        return left
+
+    def check_timeout(self) -> None:
+        if (call := self.call) and time.monotonic() >= call.end and self.seconds_left() <= 0 and not self.error:
+            self._cluster.preferred = self._cluster.after(self.address)
+            self.error = redis.TimeoutError(f"no answer from {self.address} within {call.timeout:g} s. {self._last_failure}".rstrip())
+
+    def fail(self, cause: BaseException) -> None:
         """Chooses the next address, or gives up."""
-        cluster, now = self._cluster, time.monotonic()
+        self.check_timeout()
         if not self.failures:
-            self._failed_at = now
+            self._failed_at = time.monotonic()
         self.failures += 1
-        tries_once = cluster.id is None or not self._is_patient
-        self.is_overdue = self.failures >= len({*cluster.given, *cluster.learnt}) if tries_once else now - self._failed_at >= cluster.deadline
-        if self.is_overdue:
-            self.give_up(f"no node of the cluster can serve; check the addresses and the nodes. {self.address}: {cause}")
-        self.address = cluster.after(self.address)
-        self.is_open, self.is_resuming, self._is_greeted = True, True, False
+        self._last_failure = f"{self.address}: {str(cause) or type(cause).__name__}"
+        if isinstance(cause, TimeoutError) or str(cause).startswith(STARTING):
+            self._patience = None
+        if self.is_replaced:
+            self._leave_old_cluster()
+        elif not isinstance(cause, _ReplacedError):
+            if self._is_overdue():
+                self.give_up(f"no node of the cluster can serve; check the addresses and the nodes. {self._last_failure}")
+            self.address = self._cluster.after(self.address)
+        self.is_open, self.is_resuming, self._is_greeted, self._claim = True, True, False, None
         self._input.clear()
 
     def farewell(self) -> bytes:
@@ -136,40 +157,78 @@ class Session:
         if self.error or self.is_open or self._sent or self.queued:
             return b""
         self.is_open = True
-        return PIECE % (b"STEP", len(QUIT), QUIT)
+        return PIECE % (len(QUIT), QUIT)
 
-    def give_up(self, reason: str) -> None:
-        if not self.error:
-            self.error = UnknownOutcomeError(f"{self._name}-{self._number}", reason) if self._sent else redis.ConnectionError(reason)
+    def close(self) -> None:
+        """An application that gives up a call may have met a node that hangs, so new connections begin elsewhere."""
+        if not self.error and self.is_open and self.call and self.call.left() < math.inf:
+            self._cluster.preferred = self._cluster.after(self.address)
+        self.give_up("the client was closed")
+
+    def give_up(self, reason: str, abandons: bool = True) -> None:
+        if self.error:
+            return
+        if not has_write(self._sent):
+            self.error = redis.ConnectionError(reason)
+            return
+        step_id = f"{self._name}-{self._number}"
+        self.error = UnknownOutcomeError(step_id, reason)
+        if abandons and self.is_open and not self.is_replaced:
+            request = resume(self._name, self._number, self._state, self._sent, b"ABANDON")
+            abandon(self._cluster_id, Step(step_id, request, self._greeted_by or self.address, self._route))
 
     def take_error(self) -> redis.RedisError:
         """Only the first caller learns the cause. A subscriber that reads again gets a new connection."""
         error, self.error = self.error, self._ended()
         return error or self.error
 
-    def _ended(self) -> EndedError:
+    def _ended(self) -> redis.ConnectionError:
+        if self._is_watching:  # redis-py would report an `EndedError` as a conflict
+            return redis.ConnectionError(f"the connection to {self.address} has ended after WATCH, and the transaction has not run")
         return EndedError(f"the connection to {self.address} has ended; connect again")
 
+    def _is_overdue(self) -> bool:
+        now, cluster = time.monotonic(), self._cluster
+        if now - self._failed_at >= cluster.deadline:
+            return True
+        if self._number > 1 or self.failures < len(cluster.addresses()):
+            return False
+        waited = now - (self.call.began if self.call else self._failed_at)  # the call may have waited for other connections before
+        return waited >= cluster.deadline or (cluster.id is None and self._patience is not None and waited >= self._patience())
+
+    def _leave_old_cluster(self) -> None:
+        if self._sent or self.queued:
+            self.give_up(f"cluster {self._cluster.id} has replaced {self._cluster_id}")
+        self.error = self.error or self._ended()
+
     def _greet(self, line: str) -> bytes:
+        cluster, found = self._cluster, line[1:]
+        if self._claim:
+            old_id, new_id = self._claim
+            if line != "+OK":
+                raise OSError(f"it belongs to cluster {new_id}, not to {old_id}")
+            cluster.replace(old_id, new_id, self.address)
+            forget(old_id)
+            raise _ReplacedError(f"cluster {new_id} has replaced {old_id}")
         if self._is_greeted or not line.startswith("+"):
             raise OSError(line.removeprefix("-"))
-        if self._cluster.id is None:
-            self._cluster.id = line[1:]
-        if self._cluster.id != line[1:]:
-            raise OSError(f"it belongs to cluster {line[1:]}, not to {self._cluster.id}")
-        self._is_greeted = True
-        output = [RESUME % (self._name.encode(), len(str(self._number)), self._number, len(self._state), self._state)]
-        for start in range(0, len(self._sent) or 1, PIECE_BYTES):
-            piece = self._sent[start : start + PIECE_BYTES]
-            output.append(PIECE % (b"PART" if start + PIECE_BYTES < len(self._sent) else b"STEP", len(piece), piece))
-        return b"".join(output)
+        own_id = cluster.id = cluster.id or found
+        if self._number > 1 and self._cluster_id != own_id:
+            raise _ReplacedError(f"cluster {own_id} has replaced {self._cluster_id}")
+        if found != own_id:
+            if self.address not in cluster.given:
+                raise OSError(f"it belongs to cluster {found}, not to {own_id}")
+            self._claim = own_id, found
+            return message(b"REPLACES", own_id.encode())
+        self._is_greeted, self._greeted_by, self._cluster_id = True, self.address, found
+        return resume(self._name, self._number, self._state, self._sent, b"STEP")
 
     def _open_step(self) -> bytes:
         piece = self.queued[:PIECE_BYTES]
         del self.queued[:PIECE_BYTES]
         self._sent += piece
         self.is_open = True
-        return PIECE % (b"STEP", len(piece), piece)
+        return PIECE % (len(piece), piece)
 
     def _end_step(self, consumed: int, more: bool, state: bytearray) -> bytes:
         self._number += 1
@@ -177,21 +236,26 @@ class Session:
         if state:
             self._state = bytes(state)
         if self.is_resuming:
-            self.is_resuming, self._is_patient, self.failures = False, True, 0
-            self._cluster.worked_last = self.address
+            if self.failures and not self.is_replaced:
+                self._cluster.preferred = self.address
+            self.is_resuming, self.failures, self._last_failure = False, 0, ""
         self.is_open = more
         if more:
-            return PIECE % (b"STEP", 0, b"")
-        return self._open_step() if self.queued else b""
+            return PIECE % (0, b"")
+        if self.queued:
+            return self._open_step()
+        self.call = None
+        self._is_watching &= not self._ends_watch
+        return b""
 
     def _take_data(self, kind: bytes, data: bytearray) -> None:
         if data and kind in (b"DONE", b"PUSH", b"END"):
             self._has_replies |= kind != b"PUSH"
             self._deliver(data)
-        if kind == b"NODES":
+        if kind == b"NODES" and not self.is_replaced:
             self._cluster.learnt = data.decode(errors="replace").split()
         elif kind == b"FAIL":
-            self.give_up(f"{self.address}: {data.decode(errors='replace')}")
+            self.give_up(f"{self.address}: {data.decode(errors='replace')}", abandons=False)
         elif kind == b"END":
             self.error = self._ended()
             # redis-py would repeat a whole pipeline, also its answered commands.

@@ -16,7 +16,7 @@ from typing import Any, NoReturn, TypeVar
 import redis.asyncio
 from redis.exceptions import ClusterDownError, TryAgainError
 
-from ._session import UnknownOutcomeError
+from ._errors import UnknownOutcomeError
 
 T = TypeVar("T")
 
@@ -240,6 +240,9 @@ def run_transaction(client: redis.Redis, function: Callable[[redis.Redis], T], *
         pooled = pool.get_connection(*BORROWER)
         attempt = _BlockingAttempt(pooled)
         try:
+            if attempt.socket is None:  # the pool's wait has outlasted the timeout for reads
+                pooled.connect()
+                attempt = _BlockingAttempt(pooled)
             while True:
                 try:
                     return attempt.run(client, function)
@@ -274,7 +277,9 @@ class _AsyncAttempt(_Attempt):
         with self.observing():
             if self.stream is None:
                 raise redis.ConnectionError("the client was closed")
-            self.stream.writelines(chunks)
+            data = b"".join(chunks)
+            await self.stream.admit(data)
+            self.stream.writelines([data])
 
     async def read_response(self, *args: Any, **options: Any) -> Any:
         with self.observing():
@@ -350,6 +355,9 @@ async def run_transaction_async(client: redis.asyncio.Redis, function: Callable[
         pooled = await pool.get_connection(*BORROWER)
         attempt = _AsyncAttempt(pooled)
         try:
+            if attempt.stream is None:  # the pool's wait has outlasted the timeout for reads
+                await pooled.connect()
+                attempt = _AsyncAttempt(pooled)
             while True:
                 try:
                     return await attempt.run(client, function)

@@ -1,168 +1,51 @@
 """The client for asyncio."""
 
 import asyncio
-import os
-import socket
-from collections.abc import Iterable, Mapping
-from typing import Any, cast
+import math
+import time
+from collections.abc import Awaitable, Callable, Iterable
+from functools import cache, partial
+from typing import Any, ClassVar, cast
 
 import redis.asyncio
 from redis.asyncio.retry import Retry
 
+from ._call import CALL, Call
+from ._cluster import DEADLINE_SECONDS, Cluster
+from ._errors import UnknownOutcomeError
 from ._load import get_or_load_async as get_or_load
-from ._pool import adapt, fixed_options
-from ._session import HELLO, PAUSE_SECONDS, SILENCE_SECONDS, Cluster, Session, UnknownOutcomeError, split
+from ._options import fixed_options, patience, read_timeout, refuse_unwatch
+from ._pool import adapt, call_of_stand_in, no_slot, note_loan, seconds_for_slot
+from ._slots import Slots
+from ._stream import Stream
 from ._transaction import run_transaction_async as run_transaction
+from ._url import for_redis_py
 
-__all__ = ["Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
+__all__ = ["ConnectionPool", "Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
 
-
-class _Link(asyncio.Protocol):
-    """One TCP connection. Its events count only while it is the stream's current one."""
-
-    def __init__(self, stream: "_Stream") -> None:
-        self._stream = stream
-        self._tcp: asyncio.BaseTransport | None = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._tcp = transport
-
-    def data_received(self, data: bytes) -> None:
-        if self._stream.tcp is self._tcp:
-            self._stream.receive(data)
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        if self._tcp and self._stream.tcp is self._tcp:
-            self._stream.fail(exc or "the node has closed the connection")
+_timeout: Any = vars(redis.asyncio.connection)["async_timeout"]  # `asyncio.timeout`, or its backport for Python 3.10
+_LOCK_GRACE_SECONDS = 0.02  # lets a connection report its own timeout, which has the cause
 
 
-class _Stream(asyncio.ReadTransport):
-    """The transport of `reader`, and what redis-py needs of a `StreamWriter`. It runs on callbacks, so a cancelled read loses nothing."""
-
-    def __init__(self, cluster: Cluster, tls: Any, keepalive: Mapping[int, Any] | None) -> None:
-        super().__init__()
-        self.transport = self
-        self.reader = asyncio.StreamReader()
-        self.reader.set_transport(self)
-        self.session = Session(cluster, self.reader.feed_data)
-        self.settled = asyncio.Event()  # it has connected, or given up
-        self.tcp: asyncio.Transport | None = None
-        self._tls, self._keepalive = tls, keepalive
-        self._pid = os.getpid()
-        self._loop = asyncio.get_running_loop()
-        self._timer: asyncio.TimerHandle | None = None
-        self._moved_at = 0.0
-        self._unsent = 0
-        self._is_full = self._is_paused = False
-        self._dialling = self._loop.create_task(self._dial())
-
-    def writelines(self, chunks: Iterable[bytes]) -> None:
-        if output := self.session.write(b"".join(chunks)):
-            self._proceed(output)
-
-    async def drain(self) -> None:
-        """The session keeps all bytes until they are answered, so waiting would save no memory."""
-
-    def is_closing(self) -> bool:
-        return False  # so that `writelines` raises the error that may be retried
-
-    def close(self) -> None:
-        if self._pid == os.getpid() and self.tcp and not self.tcp.is_closing():  # a forked child shares the connection with its parent
-            self.tcp.write(self.session.farewell())
-        self.session.give_up("the client was closed")
-        self._dialling.cancel()
-        self._drop()
-        self.reader.feed_eof()
-        self.settled.set()
-
-    async def wait_closed(self) -> None:
-        await asyncio.wait([self._dialling])
-
-    def pause_reading(self) -> None:
-        self._is_full = True
-
-    def resume_reading(self) -> None:
-        self._is_full = False
-        self._throttle()
-
-    def receive(self, data: bytes) -> None:
-        try:
-            output = self.session.receive(data)
-        except OSError as error:
-            return self.fail(error)
-        if self.session.error:
-            return self.close()
-        if not self.session.is_resuming:
-            self.settled.set()
-        self._proceed(output)
-
-    def fail(self, cause: object) -> None:
-        self._drop()
-        self.session.fail(cause)
-        if self.session.error:
-            return self.close()
-        self._dialling = self._loop.create_task(self._dial())
-
-    def _drop(self) -> None:
-        if self._timer:
-            self._timer.cancel()
-        if self.tcp:
-            self.tcp.abort()
-        self.tcp, self._timer, self._is_paused = None, None, False
-
-    async def _dial(self) -> None:
-        if self.session.failures > 1:
-            await asyncio.sleep(PAUSE_SECONDS)
-        try:
-            connecting = self._loop.create_connection(lambda: _Link(self), *split(self.session.address), ssl=self._tls)
-            self.tcp, _ = await asyncio.wait_for(connecting, SILENCE_SECONDS)
-            if self.tcp.is_closing() or self.session.error:
-                raise OSError("the node has closed the connection")
-            if self._keepalive is not None:
-                raw = self.tcp.get_extra_info("socket")
-                raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-                for option, value in self._keepalive.items():
-                    raw.setsockopt(socket.IPPROTO_TCP, option, value)
-        except Exception as error:  # noqa: BLE001, since nobody awaits this task: the session reports it
-            return self.fail(str(error) or type(error).__name__)
-        self._proceed(HELLO)
-
-    def _proceed(self, output: bytes) -> None:
-        self._moved_at = self._loop.time()
-        if output and self.tcp and not self.tcp.is_closing():
-            self.tcp.write(output)
-            self._unsent = self.tcp.get_write_buffer_size()
-            self._timer = self._timer or self._loop.call_later(SILENCE_SECONDS, self._check_silence)
-        self._throttle()
-
-    def _throttle(self) -> None:
-        """Leaves a slow subscriber's messages at the node. An open step is always read, or else the node would seem silent."""
-        if self.tcp and self._is_paused != (self._is_full and not self.session.is_open):
-            self._is_paused = not self._is_paused
-            (self.tcp.pause_reading if self._is_paused else self.tcp.resume_reading)()
-
-    def _check_silence(self) -> None:
-        self._timer = None
-        if not self.tcp:
-            return
-        if (unsent := self.tcp.get_write_buffer_size()) < self._unsent or self._is_paused:
-            self._unsent, self._moved_at = unsent, self._loop.time()
-        if self._loop.time() - self._moved_at >= SILENCE_SECONDS:
-            try:
-                return self._proceed(self.session.after_silence())
-            except OSError as error:
-                return self.fail(error)
-        self._timer = self._loop.call_at(self._moved_at + SILENCE_SECONDS, self._check_silence)
+def _raise_timeout_in(error: redis.ConnectionError) -> None:
+    """redis-py wraps all errors of `_connect`."""
+    if isinstance(error.__cause__, redis.TimeoutError):
+        raise error.__cause__ from None
 
 
 class _Connection(redis.asyncio.Connection):
     def __init__(self, cluster: Cluster, **options: Any) -> None:
         super().__init__(**options | fixed_options(Retry))
         self._cluster = cluster
+        self._read_timeout, self._own_retry = read_timeout(options), options.get("retry")
+        self.waited = 0.0  # for the pool, on behalf of the next request
+        self.take_place: Callable[[], Awaitable[None]] | None = None  # of a stand-in
 
     async def _connect(self) -> None:
+        if self.take_place:
+            await self.take_place()
         keepalive: Any = self.socket_keepalive_options if self.socket_keepalive else None
-        stream = _Stream(self._cluster, self._connection_arguments().get("ssl"), keepalive)
+        stream = Stream(self._cluster, self._connection_arguments().get("ssl"), keepalive, cache(partial(patience, self._own_retry)))
         try:
             await stream.settled.wait()
         except BaseException:
@@ -172,8 +55,29 @@ class _Connection(redis.asyncio.Connection):
             raise stream.session.take_error()
         self._reader, self._writer = stream.reader, cast(asyncio.StreamWriter, stream)
 
+    async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
+        command = command.encode() if isinstance(command, str) else command
+        request = command if isinstance(command, bytes) else b"".join(command)
+        if not self._writer:
+            refuse_unwatch(request)
+        token = CALL.set(CALL.get() or Call(request, self._read_timeout, self.waited))
+        self.waited = 0.0
+        try:
+            if not self._writer:
+                await self.connect()
+            if check_health and self.health_check_interval:
+                await self.check_health()
+            if stream := cast("Stream | None", self._writer):
+                await stream.admit(request)
+            await super().send_packed_command([request], False)
+        except redis.ConnectionError as error:
+            _raise_timeout_in(error)
+            raise
+        finally:
+            CALL.reset(token)
+
     async def read_response(self, *args: Any, **options: Any) -> Any:
-        stream = cast("_Stream | None", self._writer)
+        stream = cast("Stream | None", self._writer)
         try:
             return await super().read_response(*args, **options)
         except redis.ConnectionError as error:
@@ -186,9 +90,118 @@ class _SSLConnection(_Connection, redis.asyncio.SSLConnection):
     pass
 
 
+class ConnectionPool(redis.asyncio.ConnectionPool):
+    """As `quorate.ConnectionPool`."""
+
+    _CLASSES: ClassVar = {redis.asyncio.Connection: _Connection, redis.asyncio.SSLConnection: _SSLConnection}
+
+    def __init__(self, *args: Any, nodes: Iterable[str] | None = None, deadline: float = DEADLINE_SECONDS, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self._slots = Slots()
+        adapt(self, nodes, deadline, ConnectionPool)
+
+    @classmethod
+    def from_url(cls, url: str, **options: Any) -> Any:
+        url, options = for_redis_py(url, options)
+        return super().from_url(url, **options)
+
+    def reset(self) -> None:
+        self._slots = Slots()
+        super().reset()
+
+    async def get_connection(self, *args: Any, **options: Any) -> Any:
+        call, get = Call(b"", read_timeout(self.connection_kwargs)), partial(super().get_connection, *args, **options)
+        try:
+            connection: Any = await self._borrow(get, call)
+        except redis.TimeoutError as error:
+            connection = self.connection_class(**self.connection_kwargs)
+            connection.take_place = partial(self._seat, connection, get, error)
+            self._slots.stand_ins[connection] = None
+        note_loan(connection, call)
+        return connection
+
+    async def ensure_connection(self, connection: Any) -> None:
+        """Older versions of redis-py don't notice a stream that has ended."""
+        if (stream := connection._writer) and (stream.session.error or stream.session.is_replaced):
+            await connection.disconnect(nowait=True)
+        await super().ensure_connection(connection)
+
+    async def release(self, connection: Any) -> None:
+        slots = self._slots
+        if connection in slots.stand_ins:
+            connection.take_place = None
+            await connection.disconnect(nowait=True)
+            if not (connection := slots.stand_ins.pop(connection)):
+                return
+        has_slot = connection in slots.lent
+        slots.lent.discard(connection)
+        try:
+            await super().release(connection)
+        finally:
+            if has_slot:
+                slots.free()
+
+    async def disconnect(self, inuse_connections: bool = True) -> None:
+        for connection in list(self._slots.stand_ins) if inuse_connections else []:
+            await connection.disconnect()
+        await super().disconnect(inuse_connections)
+
+    async def _borrow(self, get: Callable[[], Awaitable[Any]], call: Call) -> Any:
+        slots = self._slots
+        if not slots.take(self.max_connections):
+            await self._await_slot(slots, call)
+        token = CALL.set(call)
+        try:
+            connection = await self._get_in_time(get, call)
+        except BaseException:
+            slots.free()
+            raise
+        finally:
+            CALL.reset(token)
+        slots.lent.add(connection)
+        return connection
+
+    async def _get_in_time(self, get: Callable[[], Awaitable[Any]], call: Call) -> Any:
+        """Some versions of redis-py hold the pool's lock while they connect. A call that is alone needs no timer for that."""
+        try:
+            if call.end == math.inf or self._slots.is_alone():
+                return await get()
+            async with _timeout(call.end - time.monotonic() + _LOCK_GRACE_SECONDS):
+                return await get()
+        except asyncio.TimeoutError:  # noqa: UP041, since it is no alias in Python 3.10
+            raise redis.TimeoutError(f"no connection within {call.timeout:g} s") from None
+        except redis.ConnectionError as error:
+            _raise_timeout_in(error)
+            raise
+
+    async def _await_slot(self, slots: Slots, call: Call) -> None:
+        granted = asyncio.Event()
+        if slots.take(self.max_connections, granted.set):
+            return
+        try:
+            async with _timeout(seconds_for_slot(self, call)):
+                await granted.wait()
+        except BaseException as error:
+            slots.withdraw(granted.set)
+            if isinstance(error, asyncio.TimeoutError):
+                raise no_slot(self, call) from None
+            raise
+
+    async def _seat(self, stand_in: _Connection, get: Callable[[], Awaitable[Any]], error: redis.TimeoutError) -> None:
+        place = await self._borrow(get, call_of_stand_in(error))
+        self._slots.stand_ins[stand_in], stand_in.take_place = place, None
+        await place.disconnect(nowait=True)
+
+
 class Redis(redis.asyncio.Redis):
     """A `redis.asyncio.Redis` with the arguments of `quorate.Redis`."""
 
-    def __init__(self, nodes: Iterable[str] | None = None, deadline: float = 30, **options: Any) -> None:
+    def __init__(self, nodes: Iterable[str] | None = None, deadline: float = DEADLINE_SECONDS, **options: Any) -> None:
         super().__init__(**options)
-        adapt(self.connection_pool, nodes, deadline, {redis.asyncio.Connection: _Connection, redis.asyncio.SSLConnection: _SSLConnection})
+        adapt(self.connection_pool, nodes, deadline, ConnectionPool)
+
+    @classmethod
+    def from_url(cls, url: str, *args: Any, **options: Any) -> "Redis":
+        """As `quorate.Redis.from_url`."""
+        url, options = for_redis_py(url, options)
+        return cast(Redis, super().from_url(url, *args, **options))

@@ -15,18 +15,23 @@ import redis.asyncio
 def connect(config: dict[str, Any], resumable: Any, plain: Any) -> Any:
     options = {"username": config.get("user"), "password": config.get("password"), "db": config.get("db", 0)}
     options.update(protocol=3 if config.get("resp3") else 2, decode_responses=True)
+    if config.get("timeout_ms"):
+        options.update(socket_timeout=config["timeout_ms"] / 1000, socket_connect_timeout=config["timeout_ms"] / 1000)
     if config.get("ca"):
         options.update(ssl=True, ssl_ca_certs=config["ca"])
     if config.get("cache") and importlib.util.find_spec("redis.cache"):  # redis-py 5.0 has none
         options.update(cache_config=importlib.import_module("redis.cache").CacheConfig())
+    deadline = config.get("deadline_ms", 30_000) / 1000
     if config.get("sentinel"):
         sentinel: Any = redis.Sentinel if plain is redis.Redis else redis.asyncio.Sentinel
         client = sentinel([(host, int(port)) for host, port in (node.split(":") for node in config["nodes"])]).master_for("mymaster", **options)
     elif config.get("plain"):
         host, port = config["nodes"][0].rsplit(":", 1)
         client = plain(host=host, port=int(port), **options)
+    elif config.get("url"):
+        client = resumable.from_url(config["url"], deadline=deadline, **options)
     else:
-        client = resumable(config["nodes"], deadline=config.get("deadline_ms", 30_000) / 1000, **options)
+        client = resumable(config["nodes"], deadline=deadline, **options)
     for command in list(client.response_callbacks):
         client.set_response_callback(command, lambda reply, **_: reply)  # the suite compares the server's own replies
     return client

@@ -19,6 +19,7 @@ class Driver:
         self.workers: list[asyncio.Task[None]] = []
         self.tallies: list[Tally] = []
         self.latest: Any = None
+        self.begun: list[asyncio.Task[object]] = []
         self.is_open, self.is_counting = True, False
 
     async def close(self) -> None:
@@ -91,6 +92,20 @@ class Driver:
 
     async def late(self, args: list[str]) -> object:
         return await self.latest.execute_command(*args)
+
+    async def begin(self, args: list[str]) -> str:
+        self.begun.append(asyncio.create_task(self.call(args)))
+        return "OK"
+
+    async def abandon(self) -> str:
+        task = self.begun.pop()
+        task.cancel()
+        await asyncio.wait([task])
+        return "OK"
+
+    async def burst(self, key: str, count: int) -> object:
+        results = await asyncio.gather(*(self.call(["INCR", key]) for _ in range(count)), return_exceptions=True)
+        return [str(result) for result in results if isinstance(result, BaseException)]
 
     async def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()

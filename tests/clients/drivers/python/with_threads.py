@@ -1,5 +1,6 @@
 """Drives `quorate.Redis` for tests/clients/packages.py: one JSON request and one reply per line."""
 
+import contextlib
 import json
 import queue
 import sys
@@ -27,6 +28,7 @@ class Driver:
         self.workers: list[threading.Thread] = []
         self.tallies: list[Tally] = []
         self.latest: Any = None
+        self.begun: list[tuple[Any, threading.Thread]] = []
         self.is_open, self.is_counting = True, False
 
     def close(self) -> None:
@@ -96,6 +98,27 @@ class Driver:
 
     def late(self, args: list[str]) -> object:
         return self.latest.execute_command(*args)
+
+    def begin(self, args: list[str]) -> str:
+        def run(own: Any) -> None:
+            with contextlib.suppress(redis.RedisError):  # the unknown outcome
+                own.execute_command(*args)
+
+        own = self.client.client()
+        self.begun.append((own, spawn(run, own)))
+        return "OK"
+
+    def abandon(self) -> str:
+        own, thread = self.begun.pop()
+        own.connection.disconnect()
+        thread.join()
+        own.close()
+        return "OK"
+
+    def burst(self, key: str, count: int) -> object:
+        with ThreadPoolExecutor(count) as threads:
+            calls = [threads.submit(self.call, ["INCR", key]) for _ in range(count)]
+        return [str(call.exception()) for call in calls if call.exception()]
 
     def subscribe(self, channel: str) -> str:
         pubsub = self.client.pubsub()
