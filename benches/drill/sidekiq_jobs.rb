@@ -28,10 +28,11 @@ end
 
 drill = JSON.parse(ENV.fetch("DRILL"))
 sentinels = drill["nodes"].map { |node| node.split(":") }.map { |host, port| {host: host, port: Integer(port)} }
+host, options = drill["sentinel"] ? ["mymaster", {sentinels: sentinels}] : [drill["nodes"].first, {}]
 Redis.silence_deprecations = true if defined?(Redis) # of Sidekiq 6
 Sidekiq.configure_server do |config|
   config.logger.level = Logger::FATAL
-  config.redis = {url: "redis://mymaster/#{drill["db"]}", sentinels: sentinels}
+  config.redis = {url: "redis://#{host}/#{drill["db"]}", **options}
   config.error_handlers << proc { |error| say("error", "#{error.class}: #{error.message}") }
   config.on(:startup) do
     jobs = Queue.new
