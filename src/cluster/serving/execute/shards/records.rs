@@ -77,15 +77,20 @@ impl Records {
             )
         });
         for (shard, seen) in join_all(looks).await {
-            if is_unknown(&seen?) {
+            let seen = seen?;
+            if is_unknown(&seen) {
                 continue;
             }
             // The shard knows the number, so it returns the recorded replies and runs nothing.
-            return match self
-                .writer
-                .write_one(shard, &[], &Terms::default(), asked)
-                .await?
-            {
+            let recorded = self.writer.write_one(shard, &[], &Terms::default(), asked).await;
+            // A lookup has the number refused by all shards, also while the coordinator commits it. Only that one can tell.
+            if matches!(
+                (&seen, &recorded),
+                (Seen::Request(Fate::Refused), Err(Error::Retry(_)))
+            ) {
+                continue;
+            }
+            return match recorded? {
                 ShardOutcome::Replies(replies) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
                 ShardOutcome::Conflict => Err(Error::RolledBack(Rollback::KeysChanged)),
                 ShardOutcome::Failed(failed) => {
