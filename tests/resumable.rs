@@ -169,6 +169,9 @@ fn a_step_that_is_repeated_at_another_node_runs_once() {
     open_transactions_and_watches(&nodes);
     conditions_and_interactive_transactions(&nodes);
     scripts_that_the_next_node_lacks(&nodes);
+    locks_of_a_session(&nodes);
+    a_timeout_goes_on_at_the_next_node(&nodes);
+    abandoned_steps(&nodes);
     large_requests_and_replies(&nodes);
     a_silent_client_leaves_the_wait_queue(&nodes);
     a_blocked_reader_misses_no_entry(&nodes);
@@ -186,6 +189,7 @@ fn a_connection_keeps_its_state_and_gains_no_rights() {
     restored_state(&nodes);
     tracking_and_subscribers(&nodes);
     malformed_messages(&nodes);
+    a_cluster_says_which_others_it_has_replaced(&nodes);
     rights_and_rates(&nodes);
     a_session_belongs_to_its_user(&nodes);
     shutdown_is_not_repeated(&nodes);
@@ -234,11 +238,21 @@ fn open_transactions_and_watches(nodes: &Nodes) {
     check(&client.run_twice("MULTI; INCR t; EXEC"), "OK; QUEUED; [3]");
     check(&client.run("WATCH w"), "OK");
     check(&client.fail_over(), "");
+    check(&run(nodes, "SET w 1; DEL w"), "OK; 1");
     check(
         &client.run_twice("MULTI; INCR t; EXEC"),
         "OK; QUEUED; (nil-array)",
     );
-    check(&client.run("MULTI; INCR t; EXEC"), "OK; QUEUED; [4]");
+    // An absent key, a string, a stream with a group, and a key of another database.
+    check(
+        &client.run("WATCH w t; XGROUP CREATE ws g 0 MKSTREAM; WATCH ws; SELECT 1; WATCH t; SELECT 0"),
+        "OK…",
+    );
+    check(&client.fail_over(), "");
+    check(&client.run_twice("MULTI; INCR t; EXEC"), "OK; QUEUED; [4]");
+    check(&client.run(&format!("WATCH {}", "w".repeat(70_000))), "OK");
+    check(&client.fail_over(), "");
+    check(&client.run("MULTI; INCR t; EXEC"), "OK; QUEUED; (nil-array)");
 }
 
 fn scripts_that_the_next_node_lacks(nodes: &Nodes) {
@@ -248,7 +262,119 @@ fn scripts_that_the_next_node_lacks(nodes: &Nodes) {
     client.lose(&lines);
     check(&run(nodes, "SCRIPT FLUSH"), "OK");
     check(&client.fail_over(), "1; 2");
-    check(&client.run_twice(&lines), "(error) NOSCRIPT…; 3");
+    // The library has sent the script, and may take it for granted.
+    check(&client.run(&format!("MULTI; {lines}; EXEC")), "+END ");
+    let mut asking = Connection::open(nodes);
+    check(&asking.run_twice(&lines), "(error) NOSCRIPT…; 3");
+    check(&asking.run("EVAL return(redis.call('incr','e')) 0"), "4");
+    check(&run(nodes, "SCRIPT FLUSH"), "OK");
+    check(&asking.fail_over(), "");
+    check(&asking.run(&format!("EVALSHA {sha} 0")), "(error) NOSCRIPT…");
+    let mut watching = Connection::open(nodes);
+    check(
+        &watching.run("SCRIPT LOAD return(redis.call('incr','e')); WATCH e; SCRIPT FLUSH"),
+        "…; OK; OK",
+    );
+    check(&watching.fail_over(), "");
+    check(&watching.run(&format!("MULTI; {lines}")), "OK; QUEUED; QUEUED");
+    check(&watching.run("EXEC"), "+END *-1…");
+}
+
+fn locks_of_a_session(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    check(&client.run("LOCK door me 60000 SESSION; UNLOCK door me"), "…; 1");
+    check(&client.fail_over(), "");
+    assert!(client.run("LOCK door me 60000 SESSION").parse::<u64>().is_ok());
+    client.lose("INCR behind:door");
+    check(&client.fail_over(), "+END :1…");
+}
+
+/// Each step of a blocked command takes a second, apart from the first at a node. So a timeout that began again would need four.
+fn a_timeout_goes_on_at_the_next_node(nodes: &Nodes) {
+    let mut client = Connection::open(nodes);
+    client.send("BLPOP nothing 3");
+    for _ in 0..2 {
+        let heartbeat = client.ending();
+        client.kept.accept(&heartbeat);
+        if !heartbeat.more {
+            return check(&client.kept.replies(), "(nil-array)");
+        }
+        client.send("");
+    }
+    client.reconnect();
+    let is_answered = (0..3).any(|_| {
+        let frame = client.ending();
+        client.kept.accept(&frame);
+        client.send("");
+        !frame.more
+    });
+    assert!(is_answered, "the timeout has begun again");
+}
+
+fn abandoned_steps(nodes: &Nodes) {
+    for (fill, pops, look, expected) in [
+        (
+            "RPUSH given a b c d",
+            "LPOP given 2; GET k; RPOP given",
+            "LRANGE given 0 -1",
+            "[a, b, c, d]",
+        ),
+        (
+            "ZADD given 1 a; EXPIRE given 9000",
+            "BZPOPMIN none given 0",
+            "ZSCORE given a; PERSIST given",
+            "1; 1",
+        ),
+        (
+            "RPUSH given a b c",
+            "MULTI; LPOP given; EXEC; RPOP given",
+            "LRANGE given 0 -1",
+            "[b, c]",
+        ),
+        (
+            "RPUSH given a b",
+            "CLIENT REPLY OFF; LPOP given",
+            "LRANGE given 0 -1",
+            "[b]",
+        ),
+    ] {
+        let mut client = Connection::open(nodes);
+        client.run(&format!("DEL given; {fill}"));
+        if let Some(pop) = pops.strip_prefix("CLIENT REPLY OFF; ") {
+            client.run("INCR k; CLIENT REPLY OFF");
+            client.send(pop);
+            client.ending();
+        } else {
+            client.lose(pops);
+        }
+        for node in 1..=3 {
+            let mut socket = Socket::open(nodes, node);
+            socket.send(&client.kept.abandon());
+            let last = std::iter::repeat_with(|| socket.receive()).find(Frame::ends_step);
+            assert!(
+                last.is_some_and(|frame| frame.kind == "+END" && frame.data.is_empty()),
+                "{pops}"
+            );
+        }
+        check(&run(nodes, look), expected);
+    }
+}
+
+fn a_cluster_says_which_others_it_has_replaced(nodes: &Nodes) {
+    let id = "ab".repeat(16);
+    for (answer, expected) in [("NO", "-ERR…"), ("YES", "+OK"), ("NO", "-ERR…")] {
+        check(
+            &run(nodes, &format!("QUORATE BACKUP REPLACES {id} {answer}")),
+            "OK",
+        );
+        let mut socket = Socket::open(nodes, 1);
+        socket.send(&pipeline(&format!("REPLACES {id}")));
+        check(&socket.receive().kind, expected);
+    }
+    check(
+        &run(nodes, "QUORATE BACKUP REPLACES ab YES"),
+        "(error) ERR…32 hex digits…",
+    );
 }
 
 fn large_requests_and_replies(nodes: &Nodes) {
@@ -555,6 +681,11 @@ fn rights_and_rates(nodes: &Nodes) {
     client.lose("INCRBY b{x} 5; INCRBY a{x} 7");
     check(&run(nodes, "ACL SETUSER bob ~*"), "OK");
     check(&client.fail_over(), "5; 7");
+    // A state gives no right to keys that were watched.
+    check(&client.run("WATCH b"), "OK");
+    check(&run(nodes, "ACL SETUSER bob resetkeys ~a*"), "OK");
+    check(&client.fail_over(), "");
+    check(&client.run("MULTI; INCR a; EXEC"), "OK; QUEUED; (nil-array)");
     // No node allows all of this step at once.
     check(&run(nodes, "ACL SETUSER bob limit:requests=5"), "OK");
     check(&client.run(&"GET a; ".repeat(500)), "3; …TRYAGAIN…");

@@ -96,6 +96,8 @@ bounds! {
     PAST_MAPS_MAX = 64, tiny 1..=1, by Swarm;
     /// Splits and merges that the stored settings list.
     SHARD_ACTIONS_MAX = 10, tiny 1..=2, by Test("notes_on_shards_are_bounded_and_are_no_settings");
+    /// Clusters that the stored settings name as replaced by this one. The clients of earlier ones need a restart.
+    REPLACED_CLUSTERS_MAX = 16, tiny 1..=2, by Test("only_the_latest_replaced_clusters_are_kept");
     /// Chores of one shard that run at once. Those that wait for a shard without a quorum hold up no other shard's.
     CHORES_RUNNING_MAX = 64, tiny 1..=1, by Swarm;
     /// Large values that wait for the thread that frees them. Further ones get threads of their own.

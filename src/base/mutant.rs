@@ -257,6 +257,14 @@ with_faults_of_transactions! {
     StepsUnnumbered "steps-unnumbered" "P4" Nodes;
     /// After a failover, `EXEC` runs as if no key had been watched.
     LostWatchForgotten "lost-watch-forgotten" "P14" Nodes;
+    /// After a failover, `EXEC` fails although no watched key has changed.
+    WatchNotCarried "watch-not-carried" "P29" Nodes;
+    /// A node confirms that a step is abandoned, although a copy of it may still commit.
+    AbandonedStepUnsettled "abandoned-step-unsettled" "P29" Nodes;
+    /// The elements that an abandoned step has popped are lost.
+    AbandonedPopKept "abandoned-pop-kept" "P29" Nodes;
+    /// They are put back again each time that the client asks.
+    ReturnUnnumbered "return-unnumbered" "P29" Nodes;
     /// The copy of a blocking step waits for an element, although an earlier copy may have taken one.
     BlockingCopyWaits "blocking-copy-waits" "P4" Nodes;
 

@@ -72,7 +72,15 @@ pub(crate) struct Shared {
 /// Each node has its own range of ids. Behind a load balancer, `CLIENT KILL`, `UNBLOCK` or `REDIRECT` may reach another node than the one
 /// that gave the id, and must not find a stranger there. Ids stay below 2^53, since JavaScript holds them in doubles.
 fn first_client_id(node: NodeId) -> u64 {
-    node.saturating_sub(1) % 9000 * 1_000_000_000_000 + 1
+    node.saturating_sub(1) % 9000 * CLIENT_IDS + 1
+}
+
+/// The size of a node's range.
+const CLIENT_IDS: u64 = 1_000_000_000_000;
+
+pub(crate) fn gives_client_id(node: NodeId, id: u64) -> bool {
+    id.checked_sub(first_client_id(node))
+        .is_some_and(|at| at < CLIENT_IDS)
 }
 
 /// The server's counters at one moment.

@@ -4,6 +4,7 @@
 //!   Queues arrive *held*, so that only the source adds due entries and moves dead letters. The end of the import releases them.
 //! - **Fencing tokens** are made of versions. The mark has the source's version at a recent time, so that the end of the import can raise
 //!   the cluster's own above all that the source can have reached since, even if it is lost.
+//! - **Clients.** The end of the import records that the cluster has replaced its source, so that the proxy and the packages accept it.
 
 use std::time::Duration;
 
@@ -36,6 +37,9 @@ pub(crate) struct Lineage {
     pub is_native: bool,
     /// Its highest version, and when that was asked for.
     pub version: Option<(u64, Millis)>,
+    /// The halves of its id, since the numbers of JSON have 64 bits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<(u64, u64)>,
 }
 
 /// Chooses the form of a source's data, and warns of what will be missing. An import that is `resumed` keeps its form, since each has its
@@ -61,10 +65,44 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
     if let Some(version) = version {
         raise(version, job).await?;
     }
+    let cluster = cluster_id(old).await?;
+    // After a switch there and back, this cluster is the standby again.
+    note_replaced(cluster, "NO", job).await?;
     source.set_lineage(Lineage {
         is_native: obstacle.is_none(),
         version,
+        cluster,
     });
+    Ok(())
+}
+
+/// `None` for releases before 0.3.0, which no resumable connection can have used.
+async fn cluster_id(old: &mut Old) -> Result<Option<(u64, u64)>, Failed> {
+    let replies = old.ask(&[command(&["HELLO", "CLUSTER-ID"])]).await?;
+    let Some(Reply::BulkString(text)) = replies.first() else {
+        return Ok(None);
+    };
+    let half = |at: usize| u64::from_str_radix(std::str::from_utf8(text.get(at..at + 16)?).ok()?, 16).ok();
+    Ok(half(0).zip(half(16)))
+}
+
+async fn note_replaced(cluster: Option<(u64, u64)>, answer: &str, job: &Job<'_>) -> Result<(), Failed> {
+    let Some((high, low)) = cluster else { return Ok(()) };
+    let words = [
+        "QUORATE",
+        "BACKUP",
+        "REPLACES",
+        &format!("{high:016x}{low:016x}"),
+        answer,
+    ];
+    match job.target.client(0).await?.command(&words, false).await {
+        Ok(_) => {}
+        Err(Error::Invalid(why)) => job.show.say(&format!(
+            "warning: applications on the proxy or a package need a restart to use this cluster, which refuses {}: {why}",
+            words.join(" ")
+        )),
+        Err(error) => return Err(error.into()),
+    }
     Ok(())
 }
 
@@ -176,7 +214,7 @@ pub(crate) async fn take_over(mark: &Mark, job: &Job<'_>) -> Result<(), Failed> 
     if mark.is_native() {
         release_queues(job).await?;
     }
-    Ok(())
+    note_replaced(mark.lineage.and_then(|lineage| lineage.cluster), "YES", job).await
 }
 
 async fn release_queues(job: &Job<'_>) -> Result<(), Failed> {

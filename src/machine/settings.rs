@@ -4,17 +4,18 @@
 //! The state stores names and values as text and doesn't interpret them (`config/settings/` does). Nodes of different releases know
 //! different settings, and their replicas must agree nevertheless.
 //!
-//! Names that begin with a dot are notes on this cluster's shards. They are no settings, so backups don't take them to other clusters.
+//! Names that begin with a dot are notes on this cluster. They are no settings, so backups don't take them to other clusters.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use quorate_base::Millis;
-use quorate_base::bounds::SHARD_ACTIONS_MAX;
+use quorate_base::bounds::{REPLACED_CLUSTERS_MAX, SHARD_ACTIONS_MAX};
 
 const AUTO_SHARDS: &str = ".auto-shards";
 const SHARD_ACTIONS: &str = ".shard-actions";
+const REPLACED: &str = ".replaced-clusters";
 
 /// A split, merge or move of slots that the cluster has begun by itself.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -100,6 +101,24 @@ impl StoredSettings {
         SettingsChange::Values([(SHARD_ACTIONS.to_owned(), Some(lines.join("\n")))].into())
     }
 
+    /// The ids of the clusters whose clients may go on with this one, the latest first.
+    pub fn replaced_clusters(&self) -> impl Iterator<Item = u128> {
+        let ids = self.values.get(REPLACED).map_or("", String::as_str).split(' ');
+        ids.filter_map(|id| u128::from_str_radix(id, 16).ok())
+    }
+
+    /// The change that adds a cluster to [`StoredSettings::replaced_clusters`], or removes it.
+    #[must_use]
+    pub fn replacing(&self, cluster: u128, is_replaced: bool) -> SettingsChange {
+        let others = self.replaced_clusters().filter(|id| *id != cluster);
+        let all = is_replaced.then_some(cluster).into_iter().chain(others);
+        let mut ids: Vec<String> = all.map(|id| format!("{id:032x}")).collect();
+        if REPLACED_CLUSTERS_MAX.is_exceeded(ids.len()) {
+            ids.truncate(REPLACED_CLUSTERS_MAX.get());
+        }
+        SettingsChange::Values([(REPLACED.to_owned(), Some(ids.join(" ")))].into())
+    }
+
     /// The moment of the newest complete backup.
     #[must_use]
     pub fn last_backup(&self) -> Option<Millis> {
@@ -144,5 +163,17 @@ mod tests {
         );
         assert_eq!((stored.auto_shards(), stored.values().len()), (Some(false), 0));
         SHARD_ACTIONS_MAX.assert_reached();
+    }
+
+    #[test]
+    fn only_the_latest_replaced_clusters_are_kept() {
+        let mut stored = StoredSettings::default();
+        for id in 0..30 {
+            stored.change(stored.replacing(id, true));
+        }
+        stored.change(stored.replacing(29, false));
+        assert!(stored.replaced_clusters().eq((14..29).rev()));
+        assert!(stored.values().is_empty(), "a backup would take them along");
+        REPLACED_CLUSTERS_MAX.assert_reached();
     }
 }

@@ -81,6 +81,15 @@ impl Resumable {
 
     /// The messages that follow the reply to [`HELLO`]. They open a step.
     pub fn resume(&self) -> Vec<u8> {
+        self.resume_with(b"STEP")
+    }
+
+    /// The same messages, which abandon the step.
+    pub fn abandon(&self) -> Vec<u8> {
+        self.resume_with(b"ABANDON")
+    }
+
+    fn resume_with(&self, kind: &[u8]) -> Vec<u8> {
         let (session, number) = (
             format!("{:032x}", self.session),
             (self.steps_done + 1).to_string(),
@@ -89,7 +98,7 @@ impl Resumable {
         let mut pieces = self.sent.chunks(PIECE_BYTES);
         let last = pieces.next_back().unwrap_or_default();
         out.extend(pieces.flat_map(|piece| message(&[b"PART", piece])));
-        out.extend(message(&[b"STEP", last]));
+        out.extend(message(&[kind, last]));
         out
     }
 

@@ -37,6 +37,9 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
          FRAME_BYTES_MAX APPEND_BYTES_MAX SCRIPT_MEMORY_BYTES_MAX FEED_PREFIXES_MAX FEED_PREFIX_BYTES_MAX NOTED_CHANNEL_BYTES_MAX
          CLIENT_NAME_BYTES_MAX ERROR_KIND_BYTES_MAX DEBUG_DIGEST_KEYS_MAX DRAFT_KEYS_MAX"),
     ("base/protection.rs", "WORDS_MAX BYTES_MAX"),
+    ("gateway/session/steps/greeting.rs", "ADDRESS_BYTES_MAX"),
+    ("gateway/session/steps/scripts.rs", "NOTED_MAX"),
+    ("gateway/session/steps/watched.rs", "KEY_BYTES_MAX"),
     ("cluster/serving/execute/batches/attempt.rs", "VOTE_BYTES_MAX"),
     ("cluster/serving/profiles.rs", "NAME_BYTES_MAX"),
     ("gateway/session/login.rs", "STRANGERS_BYTES_MAX"),

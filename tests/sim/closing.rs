@@ -33,10 +33,10 @@ const BEFORE_PAUSE: Duration = Duration::from_secs(1);
 const HOME_PAUSED: Duration = Duration::from_millis(2800);
 const SCRIPT: &str = "redis.call('incr',KEYS[1])return(redis.call('incr',KEYS[2]))";
 
-struct Link(TcpStream, Vec<u8>);
+pub struct Link(TcpStream, Vec<u8>);
 
 impl Link {
-    async fn open(rng: &mut SmallRng) -> Option<Link> {
+    pub async fn open(rng: &mut SmallRng) -> Option<Link> {
         let nodes = gateways();
         Link::to(nodes[rng.random_range(0..nodes.len())]).await
     }
@@ -59,7 +59,7 @@ impl Link {
         }
     }
 
-    async fn step(&mut self, message: &[u8]) -> Option<Frame> {
+    pub async fn step(&mut self, message: &[u8]) -> Option<Frame> {
         self.0.write_all(message).await.ok()?;
         loop {
             let frame = self.receive().await?;
@@ -70,9 +70,9 @@ impl Link {
     }
 
     /// Lets the network deliver a message long after the client has given this connection up. The node doesn't notice that.
-    fn hold_up(mut self, message: Vec<u8>) {
+    pub fn hold_up(mut self, message: Vec<u8>, time: Duration) {
         tokio::task::spawn_local(async move {
-            sleep(HELD_UP).await;
+            sleep(time).await;
             self.step(&message).await;
         });
     }
@@ -91,7 +91,7 @@ async fn visit(session: u64, rng: &mut SmallRng, history: &Shared) -> String {
         loop {
             if rng.random_bool(0.1) {
                 history.count("steps held up");
-                break link.hold_up(message);
+                break link.hold_up(message, HELD_UP);
             }
             let Some(frame) = link.step(&message).await else {
                 break;

@@ -166,6 +166,10 @@ hunts! {
         steps_unnumbered: 0, "not exactly once";
         lost_watch_forgotten: 0, "EXEC has run";
         blocking_copy_waits: 0, "not exactly once: a pop";
+        watch_not_carried: 0, "a conflict is invented";
+        abandoned_step_unsettled: 0, "an abandoned step has overtaken" | "an abandoned pop has lost";
+        abandoned_pop_kept: 0, "an abandoned pop has lost";
+        return_unnumbered: 0, "an abandoned pop has doubled";
         lost_begin_forgotten: 0, "not exactly once";
         lost_commit_unasked: 0, "not exactly once";
     }

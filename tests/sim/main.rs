@@ -40,6 +40,7 @@ mod expiring;
 mod feeds;
 mod filling;
 mod first_password;
+mod giving_up;
 mod growing;
 mod history;
 mod hosts;

@@ -215,6 +215,14 @@ impl Application {
         self.main.history.count("watched steps committed");
     }
 
+    /// Nobody else writes this key, so no failover may look like a conflict.
+    async fn watch_alone(&mut self) {
+        let key = format!("alone:{}", self.id);
+        self.main.run(&format!("SET {key} 1; WATCH {key}")).await;
+        let replies = self.main.run(&format!("MULTI; INCR {key}; EXEC")).await;
+        assert!(replies == "OK; QUEUED; [2]", "a conflict is invented: {replies}");
+    }
+
     /// A failover may abort the transaction. Then the counters show that nothing has run outside of it.
     async fn interact(&mut self) {
         let [first, second] = [1, 2].map(|at| format!("INCR counter:{}:{at}", self.id));
@@ -295,6 +303,7 @@ impl World<'_> {
             self.sim.client(format!("resuming-{id}"), async move {
                 while !stop.get() {
                     application.watch().await;
+                    application.watch_alone().await;
                     application.interact().await;
                     application.count().await;
                     application.pop().await;
@@ -302,6 +311,7 @@ impl World<'_> {
                 Ok(())
             });
         }
+        self.have_clients_abandon_steps();
         self.run_for(Duration::from_secs(3));
         let node = self.rng.random_range(0..3);
         self.cut_both(node, (node + 1) % 3);

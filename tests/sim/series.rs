@@ -284,7 +284,8 @@ series! {
     OF_STEPS: resumable_connections_run_each_write_once {
         seeds: 2,
         draw: Profile::draw_resuming,
-        events: ["steps cut", "steps failed", "watched steps committed", "elements popped in steps", "commits in steps", "aborts in steps"],
+        events: ["steps cut", "steps failed", "watched steps committed", "elements popped in steps", "commits in steps", "aborts in steps",
+            "writes abandoned", "pops abandoned"],
     }
     OF_CLOSES: no_copy_of_a_step_runs_after_its_session_has_ended {
         seeds: 2,

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::export::{copy_with_positions, name_of, named};
+use super::nodes::parse_cluster_id;
 use quorate_base::{Reply, Result, database};
 use quorate_cluster::{CopiedShard, Node};
 
@@ -38,7 +39,20 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             let raised = node.copier().raise_versions(version).await;
             raised.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
-        _ => Reply::err("ERR try QUORATE BACKUP BEGIN, END name …, DONE time or RAISE version"),
+        [word, id, answer] if word.eq_ignore_ascii_case(b"replaces") => {
+            let is_replaced = answer.eq_ignore_ascii_case(b"yes");
+            let Some(id) = parse_cluster_id(id).filter(|_| is_replaced || answer.eq_ignore_ascii_case(b"no"))
+            else {
+                return Reply::err(
+                    "ERR BACKUP REPLACES needs the 32 hex digits of a cluster's id, and YES or NO",
+                );
+            };
+            let noted = node.cluster_settings().note_replaced(id, is_replaced).await;
+            noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+        }
+        _ => Reply::err(
+            "ERR try QUORATE BACKUP BEGIN, END name …, DONE time, RAISE version or REPLACES id YES|NO",
+        ),
     }
 }
 

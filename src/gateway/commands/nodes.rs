@@ -49,6 +49,12 @@ pub(crate) fn cluster_id(node: &Node) -> Reply {
     Reply::bulk(format!("{:032x} {who}", node.cluster_id()))
 }
 
+pub(crate) fn parse_cluster_id(digits: &[u8]) -> Option<u128> {
+    u128::from_str_radix(&text(digits), 16)
+        .ok()
+        .filter(|_| digits.len() == 32)
+}
+
 /// `QUORATE REMOVE id`, and with `leaves` false `QUORATE KEEP id`.
 pub(crate) async fn remove(node: &Node, context: &Context, id: &[u8], leaves: bool) -> Reply {
     match text(id).parse::<NodeId>() {

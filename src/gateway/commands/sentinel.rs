@@ -2,7 +2,7 @@
 //! `+switch-master` belongs to it.
 //!
 //! The other nodes that could be the master are shown as its replicas. `ROLE` and `INFO` say `master` there too, since every node is the
-//! master of some clients.
+//! master of some clients. A client behind a proxy sees only that, as its master and its only Sentinel.
 
 pub(crate) mod masters;
 
@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use self::masters::{Endpoint, Masters, host_of};
 use crate::catalogue::help;
+use crate::connections::clients::Client;
 use crate::shared::Shared;
 use quorate_base::{NodeId, Reply};
 use quorate_cluster::{Node, status};
@@ -25,14 +26,17 @@ const DOWN_AFTER_MS: &str = "2000";
 type Fields = Vec<(&'static str, String)>;
 
 /// `SENTINEL MASTERS | MASTER name | GET-MASTER-ADDR-BY-NAME name | REPLICAS name | SENTINELS name | CKQUORUM name | MYID | HELP`, and
-/// Valkey's and older names of these. `client` is the address of the client that asks.
-pub(crate) async fn sentinel(node: &Node, shared: &Shared, client: &str, args: &[Bytes]) -> Reply {
+/// Valkey's and older names of these.
+pub(crate) async fn sentinel(node: &Node, shared: &Shared, client: &Client, args: &[Bytes]) -> Reply {
     match args[0].to_ascii_lowercase().as_slice() {
         b"help" => help::reply("sentinel"),
         b"myid" => Reply::bulk(run_id(node, node.id())),
         sub => {
             let names = &node.config().cluster.sentinel_names;
-            let view = View::new(node, shared, client).await;
+            let view = match client.proxy() {
+                Some(proxy) => View::of_proxy(node, proxy),
+                None => View::new(node, shared, client.address()).await,
+            };
             match view {
                 Some(view) => view.answer(sub, args.get(1), names),
                 // After nil, redis-rb asks the next node. It would raise an error.
@@ -92,6 +96,22 @@ impl View {
             replicas: masters.ids().filter(|id| *id != master).collect(),
             epoch: map.epoch,
             nodes: map.nodes.iter().map(shown).collect(),
+        })
+    }
+
+    /// `None` for a Unix socket, which Sentinel can't name.
+    fn of_proxy(node: &Node, address: &str) -> Option<View> {
+        let proxy = Shown {
+            place: Endpoint::at(address),
+            run_id: run_id(node, 0),
+            down: None,
+        };
+        (!address.is_empty()).then(|| View {
+            me: 0,
+            master: 0,
+            replicas: Vec::new(),
+            epoch: 0,
+            nodes: [(0, proxy)].into(),
         })
     }
 

@@ -19,6 +19,8 @@ pub(crate) struct ServerCall<'a> {
     pub database: u16,
     /// Whether it has come through the port for cluster mode.
     pub in_cluster_mode: bool,
+    /// The address of the proxy through which it has come. Its client must learn of no way around that.
+    pub proxy: Option<&'a str>,
     /// In lower case.
     pub name: &'static str,
     pub args: &'a [Bytes],
@@ -40,6 +42,7 @@ pub(crate) async fn info(call: ServerCall<'_>) -> Reply {
         call.database,
         call.args,
         topology.as_ref(),
+        call.proxy,
     )
     .await
 }
@@ -48,7 +51,7 @@ pub(crate) async fn role(call: ServerCall<'_>) -> Reply {
     if call.in_cluster_mode {
         return super::cluster::role(call.node);
     }
-    super::info::replication::role(call.node, call.shared).await
+    super::info::replication::role(call.node, call.shared, call.proxy.is_some()).await
 }
 
 pub(crate) async fn cluster(call: ServerCall<'_>) -> Reply {

@@ -34,6 +34,8 @@ pub(crate) struct Client {
     local_address: String,
     /// The common name of the certificate with which the client has connected.
     certified: OnceLock<String>,
+    /// If the client is behind a proxy: the address at which it has reached that. Empty for a Unix socket.
+    proxy: OnceLock<String>,
     since: Instant,
     pub buffers: Buffers,
     /// How many of its commands have run.
@@ -147,6 +149,20 @@ impl Client {
     pub(crate) fn certify(&self, name: String) {
         // It is set once, before the first request.
         let _ = self.certified.set(name);
+    }
+
+    #[must_use]
+    pub(crate) fn is_spared(&self) -> bool {
+        self.seen.lock().spared
+    }
+
+    pub(crate) fn note_proxy(&self, address: String) {
+        self.proxy.get_or_init(|| address);
+    }
+
+    #[must_use]
+    pub(crate) fn proxy(&self) -> Option<&str> {
+        self.proxy.get().map(String::as_str)
     }
 
     /// The user of the connection until the client logs in: the one with the name in its certificate, or else `default`.
@@ -270,6 +286,7 @@ impl Clients {
             address,
             local_address,
             certified: OnceLock::new(),
+            proxy: OnceLock::new(),
             since: now,
             buffers: Buffers::new(now),
             commands: AtomicU64::new(0),
@@ -312,11 +329,12 @@ impl Clients {
         self.all.lock().get(&id).map(|client| Arc::clone(&client.inbox))
     }
 
-    /// The clients' addresses, by the ids of their connections.
+    /// The addresses of the clients that choose their node themselves, by the ids of their connections.
     #[must_use]
     pub(crate) fn addresses(&self) -> BTreeMap<u64, String> {
         let all = self.all.lock();
         all.iter()
+            .filter(|(_, client)| client.proxy().is_none())
             .map(|(&id, client)| (id, client.address.clone()))
             .collect()
     }

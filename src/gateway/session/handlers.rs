@@ -71,6 +71,7 @@ impl Session {
                 context: &self.context,
                 database: self.state.database,
                 in_cluster_mode: self.state.in_cluster_mode,
+                proxy: self.client.proxy(),
                 name: call.name,
                 args: call.args,
             }),
@@ -98,6 +99,7 @@ pub(crate) async fn run_for_script(node: Node, shared: Arc<Shared>, request: Vec
         context: &Context::default(),
         database: 0,
         in_cluster_mode: false,
+        proxy: None,
         name: own.name,
         args,
     };

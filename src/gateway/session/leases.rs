@@ -13,6 +13,8 @@ pub(crate) struct Leases {
     node: Node,
     /// The commands that release the locks, the oldest first.
     releases: VecDeque<Command>,
+    /// Those of them that the client hasn't sent itself since it has asked for the lock.
+    unsent: Vec<Command>,
 }
 
 impl Leases {
@@ -20,7 +22,12 @@ impl Leases {
         Leases {
             node: node.clone(),
             releases: VecDeque::new(),
+            unsent: Vec::new(),
         }
+    }
+
+    pub(crate) fn may_hold_any(&self) -> bool {
+        !self.unsent.is_empty()
     }
 
     /// Notes a command that the connection is about to run, or to queue in `MULTI`. Whether it will get the lock doesn't matter: a release
@@ -30,9 +37,11 @@ impl Leases {
             return;
         }
         let Some(release) = command.at_end_of_session() else {
-            return;
+            return self.unsent.retain(|release| release != command);
         };
         self.releases.retain(|other| *other != release);
+        self.unsent.retain(|other| *other != release);
+        self.unsent.push(release.clone());
         self.releases.push_back(release);
         let mut bytes: usize = self.releases.iter().map(Command::weight).sum();
         while SESSION_LOCKS_MAX.is_exceeded(self.releases.len()) || SESSION_LOCKS_BYTES_MAX.is_exceeded(bytes)
@@ -41,6 +50,7 @@ impl Leases {
                 break;
             };
             bytes -= oldest.weight();
+            self.unsent.retain(|other| *other != oldest);
         }
     }
 }

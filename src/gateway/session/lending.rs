@@ -1,5 +1,5 @@
 //! Runs pops as loans (`machine/commands/loans.rs`): those of the keys in `redeliver-pops`, and all blocking ones, whose clients may
-//! disconnect meanwhile.
+//! disconnect meanwhile. So are all pops of resumable connections, whose clients may abandon them (`steps/abandon.rs`).
 
 use std::sync::Arc;
 
@@ -22,19 +22,18 @@ fn may_wait(item: &Item) -> bool {
 }
 
 impl Session {
-    /// Replaces pops by loans. Those with a client's number stay, since their retry gets the recorded reply.
+    /// Replaces pops by loans. Those with a client's number get no record in a ledger, since their retry gets the recorded reply.
     pub(super) fn lend(&self, items: &mut [Item]) -> Lends {
         let (settings, mut lends) = (self.node.settings(), Lends::new());
-        let has_patterns = settings.get(Setting::RedeliverPops) > 0;
+        let has_patterns = !self.is_framed && settings.get(Setting::RedeliverPops) > 0;
         // A blocking command runs alone.
-        let blocks = matches!(&*items, [item] if may_wait(item));
-        if !(has_patterns || blocks)
-            || self.is_framed
-            || self.order.number.is_some()
-            || !self.node.knows_loans()
-        {
+        let may_return = self.is_framed || matches!(&*items, [item] if may_wait(item));
+        if !(has_patterns || may_return) || !self.node.knows_loans() {
             return lends;
         }
+        // A node of 0.3.0 would give the recorded reply of a loan to its client as it is. Nodes hear at different times that there are
+        // none any more, so each of them opens the reply, even if it wouldn't have lent the pop.
+        let may_lend = !self.is_framed || self.node.sessions().can_end();
         let mut patterns = None;
         let mut is_recorded = |key: &&Bytes| {
             let patterns = patterns.get_or_insert_with(|| settings.value(Setting::RedeliverPops));
@@ -53,7 +52,7 @@ impl Session {
                 .filter(|key| has_patterns && is_recorded(key))
                 .cloned()
                 .collect();
-            if keys.is_empty() || recorded.is_empty() && !blocks {
+            if keys.is_empty() || recorded.is_empty() && !may_return {
                 continue;
             }
             let id = if recorded.is_empty() {
@@ -66,7 +65,9 @@ impl Session {
                 id,
                 recorded,
             });
-            *command = Command::Lend(Arc::clone(&lend));
+            if may_lend {
+                *command = Command::Lend(Arc::clone(&lend));
+            }
             lends.push((at, lend));
         }
         lends
@@ -91,6 +92,10 @@ impl Session {
             let (own, expires) = Lend::open(reply);
             self.replies.out.loans.extend(self.lent(&lend, own));
             self.replies.popped_expiry = expires;
+            if let Some(unwanted) = &mut self.replies.unwanted {
+                let loan = Loan::of(&lend.pop, own, expires);
+                unwanted.extend(loan.map(|(key, loan)| LoanStep::Restore(loan).at(key)));
+            }
             if expires.is_some() {
                 *reply = own.clone();
             }

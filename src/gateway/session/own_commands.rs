@@ -37,7 +37,7 @@ pub(super) fn echo(_: &mut Session, call: Call<'_>) -> Reply {
 pub(super) async fn hello(session: &mut Session, call: Call<'_>) -> Reply {
     match call.args {
         [word] if word.eq_ignore_ascii_case(b"cluster-id") => nodes::cluster_id(&session.node),
-        [word] if word.eq_ignore_ascii_case(b"resumable") => session.offer_steps(),
+        [word, options @ ..] if word.eq_ignore_ascii_case(b"resumable") => session.offer_steps(options),
         args => session.log_in(call.name, args).await,
     }
 }
@@ -191,13 +191,7 @@ pub(super) async fn acl(session: &mut Session, call: Call<'_>) -> Reply {
 }
 
 pub(super) async fn sentinel(session: &mut Session, call: Call<'_>) -> Reply {
-    commands::sentinel::sentinel(
-        &session.node,
-        &session.shared,
-        session.client.address(),
-        call.args,
-    )
-    .await
+    commands::sentinel::sentinel(&session.node, &session.shared, &session.client, call.args).await
 }
 
 pub(super) async fn feed(session: &mut Session, call: Call<'_>) -> Reply {

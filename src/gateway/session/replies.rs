@@ -7,6 +7,7 @@ use crate::connections::loans::Lent;
 use crate::connections::output::{Output, VALUE_BYTES_MIN};
 use quorate_base::resp::{Protocol, encode, header};
 use quorate_base::{Millis, Reply};
+use quorate_machine::Command;
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
 const ALWAYS: u8 = u8::MAX;
@@ -17,6 +18,8 @@ pub(super) struct Replies {
     pub later_loans: Vec<Lent>,
     /// The expiry that the key of the last lent pop had.
     pub popped_expiry: Option<Millis>,
+    /// While an abandoned step runs: the commands that put back what it has popped.
+    pub unwanted: Option<Vec<Command>>,
     /// Number of replies to suppress (`CLIENT REPLY`), or [`ALWAYS`].
     muted: u8,
     /// No further requests are run, and the connection ends when the replies are sent.
@@ -29,6 +32,7 @@ impl Replies {
             out,
             later_loans: Vec::new(),
             popped_expiry: None,
+            unwanted: None,
             muted: 0,
             closing: false,
         }

@@ -58,7 +58,7 @@ pub(crate) struct Session {
     refused: bool,
     /// The request that blocks, for another check of its client's rights.
     pub(super) blocked: Option<Vec<Bytes>>,
-    leases: Leases,
+    pub(super) leases: Leases,
     /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
     pub(super) setters: Option<Box<Setters>>,
     pub(super) is_framed: bool,

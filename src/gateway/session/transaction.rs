@@ -222,6 +222,17 @@ impl Transaction {
         }
     }
 
+    /// The versions of the watched keys. `None`: a `WATCH` was refused, or the keys have more than so many bytes.
+    pub(super) fn watched(&self, bytes_max: usize) -> Option<&[Condition]> {
+        let is_known = self.refused_watch.is_none() && self.watched.bytes <= bytes_max;
+        is_known.then_some(&self.watched.conditions)
+    }
+
+    /// Goes on with versions from [`Transaction::watched`].
+    pub(super) fn watch_again(&mut self, conditions: Vec<Condition>) {
+        self.watched.add(conditions);
+    }
+
     /// Replaces the versions of watched keys, which are lost, by a condition that never holds. Unlike after a refused `WATCH`, the next
     /// `EXEC` still goes to its coordinator, which knows whether an earlier copy has committed.
     pub(super) fn lose_watch(&mut self) {

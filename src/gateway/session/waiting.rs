@@ -43,6 +43,14 @@ pub(super) struct Waiter {
     pub resolved_ids: Option<Bytes>,
 }
 
+impl Waiter {
+    /// Takes the time for which the command has waited elsewhere off its timeout.
+    pub(super) fn has_waited(&mut self, ms: u64) {
+        let left = self.blocking.waits.timeout_ms.map(|all| all.saturating_sub(ms));
+        self.until = left.and_then(after_ms);
+    }
+}
+
 pub(super) enum Woken {
     /// This shard may have something for the command.
     Called(GroupId),

@@ -125,7 +125,7 @@ impl Redis {
 
 /// The cluster that is imported into.
 pub struct Target {
-    cluster: Cluster,
+    pub cluster: Cluster,
     pub folder: TempDir,
     pub connection: Connection,
 }

@@ -11,6 +11,7 @@ use super::rig::{Target, ask, call, until};
 use test_support::elections::allow_elections;
 use test_support::redis::Connection;
 use test_support::resp::read_reply;
+use test_support::wire::Client;
 
 use crate::in_process;
 
@@ -23,6 +24,17 @@ fn start(nodes: u16, shards: u16) -> (Cluster, Connection, Target) {
 
 fn url(cluster: &Cluster, node: usize) -> String {
     format!("redis://{}", cluster.addrs()[node])
+}
+
+/// Whether the proxy and the packages would go on from the source to the standby.
+fn has_replaced(standby: &Target, source: &mut Connection) -> bool {
+    let id = ask(source, "HELLO CLUSTER-ID");
+    let mut client = Client::open(standby.cluster.addrs()[0]).expect("it is up");
+    client.call(&["HELLO", "RESUMABLE"]).expect("it answers");
+    client
+        .call(&["REPLACES", &id[1..33]])
+        .expect("it answers")
+        .is_ok()
 }
 
 #[test]
@@ -93,7 +105,9 @@ fn without_the_native_form_delayed_entries_move_at_the_switch() {
     call(&mut source, "XDELAY later AFTER 9000000 n 3");
     import.prepare();
     call(&mut source, "XDELAY plain AFTER 9000000 n 4");
+    assert!(!has_replaced(&standby, &mut source));
     import.switch().ends(0, "copied 3 keys again");
+    assert!(has_replaced(&standby, &mut source));
     for key in ["before", "later", "plain"] {
         for line in [format!("XQUEUEINFO {key}"), format!("XRANGE {key} - +")] {
             assert_eq!(standby.ask(&line), ask(&mut source, &line), "{line}");

@@ -204,6 +204,19 @@ impl ClusterSettings {
         .await
     }
 
+    /// Records whether this cluster has taken the place of another, so that clients of that one may go on here.
+    ///
+    /// # Errors
+    /// As [`ClusterSettings::rewrite_settings`].
+    pub async fn note_replaced(&self, cluster: u128, is_replaced: bool) -> Result<()> {
+        let stored = self.newest_settings().await?;
+        if stored.replaced_clusters().any(|id| id == cluster) == is_replaced {
+            return Ok(());
+        }
+        self.store(&Context::default(), stored.replacing(cluster, is_replaced))
+            .await
+    }
+
     async fn store_values(&self, context: &Context, changes: &[(Setting, SettingValue)]) -> Result<()> {
         let shown =
             |(setting, value): &(Setting, SettingValue)| (setting.name().into(), Some(setting.show(value)));

@@ -62,6 +62,9 @@ impl Repairing {
             }
             sleep(AGAIN).await;
         }
+        if self.node.known_map().epoch >= self.pending.epoch {
+            self.welcome_former_clients(limit).await;
+        }
         // In this order: with the map, a repair that is still pending at the next start ends at once.
         let map = self.node.known_map();
         let kept = with_store(&self.store, move |store| {
@@ -71,6 +74,27 @@ impl Repairing {
             tracing::warn!("cannot record that the repair is over: {e}");
         }
         self.node.node_state().repair.send_replace(None);
+    }
+
+    /// Records the cluster's former id, since running applications use no other cluster than that one and those that have replaced it.
+    async fn welcome_former_clients(&self, limit: Instant) {
+        let former = match with_store(&self.store, Pending::former_id).await {
+            Ok(Some(former)) => former,
+            Ok(None) => return,
+            Err(e) => {
+                return tracing::warn!(
+                    "cannot read the cluster's former id, so restart the applications: {e}"
+                );
+            }
+        };
+        while let Err(error) = self.node.cluster_settings().note_replaced(former, true).await {
+            if Instant::now() > limit {
+                return tracing::warn!(
+                    "cannot record the cluster's former id: {error}. Send QUORATE BACKUP REPLACES {former:032x} YES, or restart the applications"
+                );
+            }
+            sleep(AGAIN).await;
+        }
     }
 
     fn router(&self) -> &Router {

@@ -40,6 +40,12 @@ impl Pending {
         read(store, PENDING)
     }
 
+    /// The id that the cluster had before.
+    pub(crate) fn former_id(store: &Store) -> io::Result<Option<u128>> {
+        let begun: Option<(u128, BTreeSet<NodeId>)> = read(store, BEGUN)?;
+        Ok(begun.map(|(before, _)| before))
+    }
+
     pub(crate) fn clear(store: &Store) -> io::Result<()> {
         store.keep(BEGUN, &[])?;
         store.keep(PENDING, &[])

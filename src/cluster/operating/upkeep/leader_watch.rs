@@ -60,6 +60,7 @@ struct Inner {
     clocks: Clocks,
     health: Health,
     loads: Loads,
+    began: Instant,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -82,6 +83,7 @@ impl LeaderWatch {
             clocks,
             health,
             loads: Loads::default(),
+            began: Instant::now(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -204,6 +206,13 @@ impl LeaderWatch {
         // After a transfer, the replica here knows the successor before a pulse confirms it.
         let successor = || replica.as_ref()?.leader().0.filter(leads);
         Some(lately?).filter(leads).or_else(successor)
+    }
+
+    /// The time since this node has last heard that a quorum has confirmed a leader of the group.
+    pub(crate) fn unconfirmed_for(&self, group: GroupId) -> Duration {
+        let confirmed = self.inner.confirmed.lock();
+        let last = confirmed.get(&group).map_or(self.inner.began, |entry| entry.at);
+        last.elapsed()
     }
 
     /// Asks the other nodes, and logs changes, until the runtime ends.

@@ -28,6 +28,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
+use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::serving::commit::settling::withdraw;
@@ -148,6 +149,30 @@ impl OutcomeLookup {
         known
     }
 
+    /// Makes sure that no group executes the request from now on, apart from the `skipped` ones. Returns whether one is known to have
+    /// executed it. `None`: a group hasn't answered.
+    pub async fn rule_out(&self, id: RequestId, skipped: &[GroupId]) -> Option<bool> {
+        let deadline = Instant::now() + self.planner.request_timeout();
+        let mut asked = skipped.to_vec();
+        loop {
+            let mut groups = self.executors(id);
+            groups.retain(|group| !asked.contains(group));
+            if groups.is_empty() {
+                return Some(false);
+            }
+            asked.extend(&groups);
+            if verdict(&self.look(id, groups.clone(), deadline).await) == Known::Committed
+                || self.settle(id, groups, true, deadline).await? == Known::Committed
+            {
+                return Some(true);
+            }
+            // This node may not have known all groups.
+            if !skipped.contains(&HOME) {
+                self.router.confirm_map(deadline).await.ok()?;
+            }
+        }
+    }
+
     /// The groups that may have executed a request with this id.
     pub(super) fn executors(&self, id: RequestId) -> Vec<GroupId> {
         let all = self.router.all_groups();
@@ -220,26 +245,36 @@ impl OutcomeLookup {
 
     /// Settles the id in `groups`: all that it can have reached, except those that have refused it already.
     async fn settle_all(&self, id: TxnId, groups: Vec<GroupId>, now: bool, deadline: Instant) -> Known {
+        let settled = self.settle(id, groups, now, deadline).await;
+        settled.unwrap_or(Known::UnknownYet)
+    }
+
+    /// `None`: a group may still execute the request. Otherwise the outcome is unknown only if it is forgotten.
+    async fn settle(&self, id: TxnId, groups: Vec<GroupId>, now: bool, deadline: Instant) -> Option<Known> {
         let mut open = groups;
         let mut forgotten = false;
         let mut pause = PAUSE_MIN;
         loop {
             let findings = ask_each(open.clone(), |group| self.settle_one(id, group, now, deadline)).await;
             if verdict(&findings) == Known::Committed {
-                return Known::Committed;
+                return Some(Known::Committed);
             }
             forgotten |= findings.values().any(|finding| *finding == Finding::Forgotten);
             open.retain(|group| !matches!(findings.get(group), Some(Finding::Refused | Finding::Forgotten)));
-            if open.is_empty() && !forgotten {
-                return Known::Aborted;
+            if open.is_empty() {
+                return Some(if forgotten {
+                    Known::UnknownYet
+                } else {
+                    Known::Aborted
+                });
             }
             // A transaction that is running goes on, unless it is to be settled now.
             let hopeless = !now
                 && findings
                     .values()
                     .any(|finding| *finding == Finding::TransactionRow);
-            if open.is_empty() || hopeless || Instant::now() + pause >= deadline {
-                return Known::UnknownYet;
+            if hopeless || Instant::now() + pause >= deadline {
+                return None;
             }
             tokio::time::sleep(pause).await;
             pause = (pause * 2).min(PAUSE_MAX);

@@ -31,6 +31,8 @@ struct Source<'a> {
     stream: Option<Description>,
     /// For a client in cluster mode.
     topology: Option<&'a Topology>,
+    /// For a client behind a proxy, the address of that.
+    proxy: Option<&'a str>,
 }
 
 /// A section. `is_default` sections are shown by `INFO` without arguments.
@@ -103,6 +105,7 @@ pub(crate) async fn info(
     database: u16,
     wanted: &[Bytes],
     topology: Option<&Topology>,
+    proxy: Option<&str>,
 ) -> Reply {
     let sections = SECTIONS.iter().filter(|section| section.is_wanted(wanted));
     let sections: Vec<&Section> = sections.collect();
@@ -118,6 +121,7 @@ pub(crate) async fn info(
         sizes,
         stream: stream.flatten(),
         topology,
+        proxy,
     };
     let mut text = String::new();
     for section in sections {

@@ -40,8 +40,9 @@ pub(super) async fn stream(node: &Node) -> Option<Description> {
 }
 
 /// `ROLE`. Clients of Sentinel send it on each new connection, so only a node with replicas asks for the offset.
-pub(crate) async fn role(node: &Node, shared: &Shared) -> Reply {
-    let replicas = shared.clients.replicas();
+pub(crate) async fn role(node: &Node, shared: &Shared, is_proxied: bool) -> Reply {
+    let mut replicas = shared.clients.replicas();
+    replicas.retain(|_| !is_proxied);
     let stream = if replicas.is_empty() {
         None
     } else {
@@ -113,6 +114,8 @@ pub(super) fn replication(source: &Source<'_>) -> Vec<Line> {
     let (trimmed, last) = stream.map_or((0, 0), |it| (it.feed.trimmed.seq, it.last.seq));
     let (mut lines, offset) = match source.topology {
         Some(topology) => in_cluster_mode(node, topology),
+        // Lettuce and StackExchange.Redis would connect to the replicas.
+        None if source.proxy.is_some() => (vec![line("role", "master"), line("connected_slaves", 0)], last),
         None => (as_master(node, &source.shared.clients.replicas(), last), last),
     };
     // redis_exporter reads this field whatever the role.

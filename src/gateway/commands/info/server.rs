@@ -3,6 +3,7 @@
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Line, Source, line};
+use crate::commands::sentinel::masters::Endpoint;
 use crate::connections::limits::clients_max;
 use crate::observe::process;
 use quorate_base::REDIS_VERSION;
@@ -11,9 +12,10 @@ use quorate_cluster::{Kind, Setting, Size, status};
 pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
     let (node, counts) = (source.node, source.shared.counts());
     let section = node.config().node(node.id());
-    let (mode, port) = match source.topology {
-        Some(topology) => ("cluster", topology.node(node.id()).map(|me| me.port)),
-        None => ("standalone", section.ok().map(|section| section.client.port())),
+    let (mode, port) = match (source.topology, source.proxy) {
+        (Some(topology), _) => ("cluster", topology.node(node.id()).map(|me| me.port)),
+        (None, Some(proxy)) => ("standalone", Endpoint::at(proxy).port.parse().ok()),
+        (None, None) => ("standalone", section.ok().map(|section| section.client.port())),
     };
     let run = xxh3_64_with_seed(&source.shared.started_at().to_le_bytes(), node.id()) >> 32;
     let program = std::env::current_exe().unwrap_or_default();

@@ -24,6 +24,15 @@ pub(crate) struct Endpoint {
 
 impl Endpoint {
     #[must_use]
+    pub(crate) fn at(address: &str) -> Endpoint {
+        let (host, port) = parts(address);
+        Endpoint {
+            host: host.into(),
+            port: port.into(),
+        }
+    }
+
+    #[must_use]
     pub(crate) fn of(member: &Member) -> Endpoint {
         let (host, port) = parts(&member.client);
         let is_everywhere = host.parse::<IpAddr>().is_ok_and(|ip| ip.is_unspecified());

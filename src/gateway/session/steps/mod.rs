@@ -16,10 +16,14 @@
 //! `QUIT` ends the session, so that the cluster drops its replies. It can drop the rest, too, if no copy of a step can arrive any more. The
 //! first step of a session never writes, so a connection that has carried that step has carried all writes.
 
+mod abandon;
 mod cut;
+mod greeting;
 mod run;
+mod scripts;
 mod state;
 mod unconsumed;
+mod watched;
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,6 +31,7 @@ use std::io;
 use bytes::Bytes;
 use tokio::time::timeout;
 
+use self::scripts::Missed;
 pub(super) use self::state::Setters;
 use self::state::State;
 use self::unconsumed::Unconsumed;
@@ -36,7 +41,7 @@ use super::requests::Session;
 use super::waiting::Waiter;
 use crate::connections::hang_up::HangUp;
 use quorate_base::{Reply, RequestId};
-use quorate_cluster::{OpenSession, map, status};
+use quorate_cluster::{OpenSession, map};
 use quorate_host::Stream;
 use quorate_host::requeue;
 
@@ -46,7 +51,7 @@ pub(super) const PIECE_BYTES: usize = 512 << 10;
 /// The number of a session's first step.
 const FIRST_NUMBER: u64 = 1;
 
-const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART bytes or STEP bytes";
+const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP or ABANDON with bytes";
 
 /// How a step ends.
 enum Ending {
@@ -81,43 +86,12 @@ struct Steps {
     told_epoch: Option<u64>,
     /// The first request, while it blocks.
     waiter: Option<Waiter>,
+    missed: Missed,
 }
 
-/// The line before `data` bytes, in a frame that has nothing else.
-pub(super) fn header(kind: &str, data: usize) -> String {
-    format!("+{kind} 0 0 0 {data}\r\n")
-}
-
-impl Session {
-    /// `HELLO RESUMABLE`. As a form of `HELLO` it needs no login, so the client can check the cluster before it sends its password.
-    pub(super) fn offer_steps(&mut self) -> Reply {
-        if self.state.in_cluster_mode || self.setters.is_some() {
-            return Reply::err(
-                "ERR HELLO RESUMABLE must be the first command of a connection, at the ordinary client port",
-            );
-        }
-        if !self.node.knows_segments() {
-            return Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL));
-        }
-        let readiness = status::readiness(&self.node);
-        if !readiness.can_serve {
-            return Reply::err(format!("CLUSTERDOWN {}", readiness.in_words()));
-        }
-        self.setters = Some(Box::default());
-        Reply::Simple(format!("{:032x}", self.node.cluster_id()).into())
-    }
-
-    /// Serves the rest of a connection after `HELLO RESUMABLE`.
-    pub(super) async fn serve_steps(
-        mut self,
-        mut stream: Stream,
-        input: Input,
-        hang_up: HangUp,
-    ) -> io::Result<()> {
-        self.replies.out.write(&mut stream).await?;
-        self.replies.out.send_all(&mut stream).await?;
-        self.is_framed = true;
-        let mut steps = Steps {
+impl Steps {
+    fn new(stream: Stream, input: Input, hang_up: HangUp) -> Steps {
+        Steps {
             stream,
             input,
             hang_up,
@@ -131,14 +105,40 @@ impl Session {
             told: State::default(),
             told_epoch: None,
             waiter: None,
-        };
+            missed: Missed::default(),
+        }
+    }
+}
+
+/// The line before `data` bytes, in a frame that has nothing else.
+pub(super) fn header(kind: &str, data: usize) -> String {
+    format!("+{kind} 0 0 0 {data}\r\n")
+}
+
+impl Session {
+    /// Serves the rest of a connection after `HELLO RESUMABLE`.
+    pub(super) async fn serve_steps(
+        mut self,
+        mut stream: Stream,
+        input: Input,
+        hang_up: HangUp,
+    ) -> io::Result<()> {
+        self.replies.out.write(&mut stream).await?;
+        self.replies.out.send_all(&mut stream).await?;
+        self.is_framed = true;
+        let mut steps = Steps::new(stream, input, hang_up);
         let (mut messages, mut has_resumed) = (VecDeque::new(), false);
         while let Some(message) = self.next_message(&mut steps, &mut messages).await? {
             let taken = match (&message[..], std::mem::replace(&mut has_resumed, true)) {
                 ([name, session, number, state], false) if name == "RESUME" => {
                     self.take_over(&mut steps, [session, number, number], state).await
                 }
-                ([name, bytes], true) if name == "STEP" || name == "PART" => {
+                ([name, id], false) if name == "REPLACES" => {
+                    let line = greeting::replaces(&self.node, id);
+                    self.replies.out.prepend(line.as_bytes());
+                    return self.replies.out.end(&mut steps.stream).await;
+                }
+                ([name, bytes], true) if name == "STEP" || name == "PART" || name == "ABANDON" => {
                     self.take_bytes(&mut steps, bytes)
                 }
                 _ => Err(Ending::Fail(MALFORMED.into())),
@@ -146,6 +146,7 @@ impl Session {
             let ending;
             (self, ending) = match taken {
                 Ok(()) if message[0] == "STEP" => self.step(&mut steps).await?,
+                Ok(()) if message[0] == "ABANDON" => Box::pin(self.abandon(&mut steps)).await?,
                 Ok(()) => continue,
                 Err(ending) => (self, ending),
             };
@@ -212,6 +213,7 @@ impl Session {
                 });
             }
         }
+        steps.missed = Missed::after_failover(&state);
         (steps.id, steps.told, steps.state) = (id, state.clone(), state);
         steps.has_all_writes = id.seq == FIRST_NUMBER;
         self.roll_back(&steps.state);

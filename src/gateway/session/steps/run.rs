@@ -14,6 +14,7 @@ use super::{Ending, FIRST_NUMBER, Steps, header};
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
 use crate::session::waiting::{Waited, Waiter, Woken};
+use crate::shared::gives_client_id;
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{Known, Node, status};
@@ -22,16 +23,39 @@ use quorate_host::elsewhere;
 /// How often a client with an open step hears from this node.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 /// After so many aborted steps in a row, the library gets the error. The pause after each grows by this much.
-const ABORTS_MAX: usize = 10;
+pub(super) const ABORTS_MAX: usize = 10;
 const ABORT_PAUSE: Duration = Duration::from_millis(20);
 
-fn gone() -> Ending {
+pub(super) fn gone() -> Ending {
     Ending::Elsewhere("TRYAGAIN the node is closing this connection".into())
 }
 
+/// The id in `CLIENT UNBLOCK id`, `CLIENT KILL ID id` or `CLIENT TRACKING … REDIRECT id`.
+fn named_client(request: &[Bytes]) -> Option<u64> {
+    let [_, sub, args @ ..] = request else { return None };
+    let before = match is(request, "client")
+        .then(|| sub.to_ascii_lowercase())?
+        .as_slice()
+    {
+        b"unblock" => return std::str::from_utf8(args.first()?).ok()?.parse().ok(),
+        b"kill" => "id",
+        b"tracking" => "redirect",
+        _ => return None,
+    };
+    let pair = args.windows(2).find(|pair| is(pair, before))?;
+    std::str::from_utf8(&pair[1]).ok()?.parse().ok()
+}
+
 impl Steps {
+    /// The kind of the open step, and how many requests it takes behind those that are answered already.
+    pub(super) fn cut(&mut self) -> Result<(Kind, usize), Ending> {
+        let rest = self.unconsumed.requests().get(self.state.queued..);
+        let rest = rest.ok_or_else(|| Ending::Fail("the step lacks bytes that were not consumed".into()))?;
+        Ok(cut(rest, &self.state))
+    }
+
     /// Awaits work, and meanwhile shows the client that this node is worth waiting for.
-    async fn attend<T>(&mut self, node: &Node, work: impl Future<Output = T>) -> io::Result<T> {
+    pub(super) async fn attend<T>(&mut self, node: &Node, work: impl Future<Output = T>) -> io::Result<T> {
         let mut work = Box::pin(work);
         loop {
             let watched = self.hang_up.watch(
@@ -61,7 +85,7 @@ impl Steps {
     }
 
     /// Makes sure that no earlier copy of this step ever commits. Returns false if one has.
-    async fn fence(&mut self, node: &Node) -> Result<bool, Ending> {
+    pub(super) async fn fence(&mut self, node: &Node) -> Result<bool, Ending> {
         if !self.may_be_copy {
             return Ok(true);
         }
@@ -79,13 +103,14 @@ impl Steps {
 
 impl Session {
     pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, Ending)> {
-        let Some((queued, rest)) = steps.unconsumed.requests().split_at_checked(steps.state.queued) else {
-            return Ok((
-                self,
-                Ending::Fail("the step lacks bytes that were not consumed".into()),
-            ));
+        let (kind, count) = match steps.cut() {
+            Ok(cut) => cut,
+            Err(ending) => return Ok((self, ending)),
         };
-        let (kind, count) = cut(rest, &steps.state);
+        let (queued, rest) = steps.unconsumed.requests().split_at(steps.state.queued);
+        if let Some(ending) = self.leave_for_client(&rest[..count], kind) {
+            return Ok((self, ending));
+        }
         let to_queue = if self.transaction.is_open() {
             Vec::new()
         } else {
@@ -105,17 +130,61 @@ impl Session {
         {
             return Ok((self, ending));
         }
+        let has_lost_locks = steps.may_be_copy && steps.state.holds_locks;
+        if (has_lost_locks || steps.missed.may_have_lost_any())
+            && let Err(ending) = Box::pin(self.check_losses(steps, kind, count)).await
+        {
+            return Ok((self, ending));
+        }
         if count == 0
             && let Some(error) = steps.unconsumed.malformed.take()
         {
             self.reply(&Reply::err(error));
             return Ok((self, Ending::End));
         }
-        self.run_cut(steps, kind, to_queue, requests).await
+        self.spread_scripts(steps, &requests).await?;
+        let (mut session, ending) = self.run_cut(steps, kind, to_queue, requests).await?;
+        if has_lost_locks || steps.missed.ends_after_watch && !session.transaction.has_watched() {
+            session.replies.close();
+        }
+        Ok((session, ending))
+    }
+
+    /// Ends the connection if its library relies on something that a failover has lost. A step that has committed gets its replies first.
+    async fn check_losses(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+        let has_lost_locks = steps.may_be_copy && steps.state.holds_locks;
+        if !has_lost_locks && !self.needs_lost_script(steps, count).await? {
+            return Ok(());
+        }
+        if !has_lost_locks && steps.state.watches {
+            // Some libraries would send the transaction again, without its `WATCH`. So it fails first.
+            self.transaction.lose_watch();
+            steps.missed.ends_after_watch = true;
+        } else if kind == Kind::Repeatable || steps.fence(&self.node).await? {
+            return Err(Ending::End);
+        }
+        Ok(())
+    }
+
+    /// A proxy spreads an application's connections, but only a client's own node knows its id. So the step moves on to that node.
+    fn leave_for_client(&self, requests: &[Vec<Bytes>], kind: Kind) -> Option<Ending> {
+        self.client.proxy()?;
+        let id = requests.iter().find_map(|request| named_client(request))?;
+        let is_free =
+            self.transaction.is_outside() && !self.subscriptions.has_any() && !self.leases.may_hold_any();
+        let owner = self
+            .node
+            .connected()
+            .into_iter()
+            .find(|&node| node != self.node.id() && gives_client_id(node, id));
+        let owner = owner.filter(|_| is_free && kind == Kind::Repeatable && !self.state.login.is_stranger)?;
+        Some(Ending::Elsewhere(format!(
+            "TRYAGAIN client {id} is at node {owner}"
+        )))
     }
 
     /// Finds the number under which the cluster records a step of `count` requests that may write.
-    async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), Ending> {
+    pub(super) async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), Ending> {
         let (sessions, elsewhere) = (self.node.sessions(), |error: Error| {
             Ending::Elsewhere(error.to_string())
         });
@@ -197,6 +266,11 @@ impl Session {
             let waiter;
             (self, (answered, waiter)) = steps.attend(&node, work).await?;
             steps.waiter = waiter;
+            match (&mut steps.waiter, steps.state.blocked_since) {
+                (None, _) => {}
+                (Some(_), 0) => steps.state.blocked_since = node.now(),
+                (Some(waiter), since) => waiter.has_waited(node.now().saturating_sub(since)),
+            }
         }
         if is_numbered {
             self.transaction.set_number(None);
@@ -261,21 +335,6 @@ impl Session {
     /// Returns how many requests are answered, and the one that blocks.
     async fn run_step(&mut self, mut requests: Requests) -> (usize, Option<Waiter>) {
         let count = requests.len();
-        // Libraries send `EVALSHA` once they have sent a script on a connection, so the next node must have it.
-        for request in requests
-            .iter()
-            .filter(|request| request.len() > 2 && request[0].eq_ignore_ascii_case(b"eval"))
-        {
-            if self.node.scripts().is_worth_loading(&request[1])
-                && self
-                    .shared
-                    .doors
-                    .check(self.node.users(), &mut self.state.login, request)
-                    .is_ok()
-            {
-                self.node.load_script(&request[1]).await;
-            }
-        }
         loop {
             let stop = self.run(&mut requests, Instant::now()).await;
             // These are reads behind large replies, and are left to the next step.

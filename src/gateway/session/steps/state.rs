@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use crate::session::begun::Begun;
 use crate::session::requests::Session;
 use quorate_base::resp::{Protocol, RequestReader, header};
-use quorate_base::{Mutant, mutant};
+use quorate_base::{Millis, Mutant, mutant};
 
 #[derive(Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -30,6 +30,14 @@ pub(super) struct State {
     pub read_ids: Bytes,
     /// Whether the connection is between `BEGIN` and `COMMIT`.
     pub has_begun: bool,
+    /// Whether it may hold a lock that ends with its node's connection.
+    pub holds_locks: bool,
+    /// When the first request began to block, or 0.
+    pub blocked_since: Millis,
+    /// See `scripts.rs`.
+    pub scripts: Bytes,
+    /// See `watched.rs`.
+    pub watched: Bytes,
     pub setters: Vec<Vec<Bytes>>,
 }
 
@@ -62,7 +70,9 @@ impl State {
         ];
         let mut numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
         numbers.push(self.read_ids.clone());
-        numbers.extend(self.has_begun.then(|| "1".into()));
+        let later = [self.has_begun.into(), self.holds_locks.into(), self.blocked_since];
+        numbers.extend(later.map(|number| Bytes::from(number.to_string())));
+        numbers.extend([self.scripts.clone(), self.watched.clone()]);
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(&self.setters) {
             header(&mut out, '*', request.len());
@@ -97,6 +107,10 @@ impl State {
             has_failed: number(6)? == 1,
             read_ids: numbers.get(7)?.clone(),
             has_begun: number(8) == Some(1),
+            holds_locks: number(9) == Some(1),
+            blocked_since: number(10).unwrap_or(0) as Millis,
+            scripts: numbers.get(11).cloned().unwrap_or_default(),
+            watched: numbers.get(12).cloned().unwrap_or_default(),
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }
@@ -139,7 +153,10 @@ impl Session {
         state.read_ids = Bytes::new();
         state.muted = self.replies.muted();
         state.has_begun = self.transaction.has_begun();
+        state.holds_locks = self.leases.may_hold_any();
+        state.blocked_since = 0;
         state.watches = self.transaction.has_watched();
+        state.watched = self.watched_for_client();
         state.is_bound = !self.gathers()
             || self.subscriptions.has_any()
             || self.tracker.on().is_some_and(|on| on.redirect != 0);
@@ -184,6 +201,7 @@ impl Session {
         ] {
             add(!value.is_empty(), words, std::slice::from_ref(value));
         }
+        add(self.client.is_spared(), "CLIENT NO-EVICT ON", &[]);
         all.extend(
             self.tracker
                 .on()
@@ -203,7 +221,7 @@ impl Session {
         }
         self.state.no_database = false;
         if state.watches && !self.transaction.has_watched() && !mutant::is(Mutant::LostWatchForgotten) {
-            self.transaction.lose_watch();
+            self.watch_again(&state.watched);
         }
         self.transaction.roll_back();
         if state.has_begun && !mutant::is(Mutant::LostBeginForgotten) {

@@ -1,0 +1,113 @@
+//! `ABANDON`: settles a step whose client has given up.
+//!
+//! ```text
+//!  all groups refuse the step's number ─┬─ none had executed it ─────────────────────────────────────────────▶ END
+//!                                       └─ one has ─▶ the recorded replies ─▶ put back what they have popped ─▶ END
+//! ```
+//!
+//! After the `END`, no copy of the step can commit, wherever it is held up. The client sends no later write before that, so none is overtaken.
+//!
+//! The client may ask several nodes, also at the same time. The elements return once, because the request for that takes the next number of
+//! the session, which the client will never use. It leaves the watermark alone, so each node finds the step's record.
+
+use std::io;
+
+use super::cut::Kind;
+use super::run::{ABORTS_MAX, gone};
+use super::{Ending, Steps};
+use crate::session::requests::Session;
+use quorate_base::{Mutant, RequestId, mutant};
+use quorate_cluster::{Context, Execution, Node};
+use quorate_machine::Command;
+use quorate_machine::commands;
+
+fn undecided() -> Ending {
+    Ending::Elsewhere("TRYAGAIN a group doesn't say whether it has executed the step".into())
+}
+
+/// Returns whether the request has committed. If not, it never will.
+///
+/// A group that has long had no leader is left out, or else its outage would stop the client's writes to all others. By now each node has
+/// stopped sending the request there, so it is either in that group's log, ahead of all later writes, or nowhere.
+async fn rule_out(node: &Node, id: RequestId) -> Result<bool, Ending> {
+    let skipped = node.groups_out_of_service();
+    node.lookup().rule_out(id, &skipped).await.ok_or_else(undecided)
+}
+
+/// Runs the commands once, under the first number behind the step's that isn't aborted.
+async fn put_back(node: &Node, step: RequestId, below: u64, commands: Vec<Command>) -> Result<(), Ending> {
+    let mut last = None;
+    for next in 1..=ABORTS_MAX as u64 {
+        let id = RequestId {
+            seq: step.seq.wrapping_add(next),
+            ..step
+        };
+        let request = Execution {
+            commands: commands.clone(),
+            id: Some((id, below)).filter(|_| !mutant::is(Mutant::ReturnUnnumbered)),
+            is_step: true,
+            ..Execution::default()
+        };
+        last = node.execute(&Context::default(), request).await.err();
+        if last.is_none() || node.lookup().rule_out(id, &[]).await.ok_or_else(undecided)? {
+            return Ok(());
+        }
+    }
+    let why = last.map(|error| error.to_string()).unwrap_or_default();
+    tracing::warn!(
+        "a client has given up before it got the elements that it had popped, and they cannot be put back: {why}"
+    );
+    Err(Ending::Fail(why))
+}
+
+impl Session {
+    pub(super) async fn abandon(mut self, steps: &mut Steps) -> io::Result<(Session, Ending)> {
+        match self.settle(steps).await {
+            Ok(true) => {}
+            Ok(false) => return Ok((self, Ending::End)),
+            Err(ending) => return Ok((self, ending)),
+        }
+        // The step has committed, so this copy only gets its replies.
+        self.replies.unwanted = Some(Vec::new());
+        let (mut session, ending) = self.step(steps).await?;
+        session.replies.out.forget();
+        if !matches!(ending, Ending::Done(_)) {
+            return Ok((session, ending));
+        }
+        let mut commands = session.replies.unwanted.take().unwrap_or_default();
+        if commands.is_empty() || mutant::is(Mutant::AbandonedPopKept) {
+            return Ok((session, Ending::End));
+        }
+        commands.reverse();
+        let returning = put_back(&session.node, steps.recorded_id, steps.id.seq, commands);
+        let ending = steps.attend(&session.node, returning).await?.err();
+        Ok((session, ending.unwrap_or(Ending::End)))
+    }
+
+    /// Returns whether the step has committed, and may have popped elements that its client was waiting for.
+    async fn settle(&mut self, steps: &mut Steps) -> Result<bool, Ending> {
+        let (kind, count) = steps.cut()?;
+        if kind == Kind::Repeatable
+            || self.state.login.is_stranger
+            || mutant::is(Mutant::AbandonedStepUnsettled)
+        {
+            return Ok(false);
+        }
+        match self.number_step(steps, count).await {
+            // The first step of a session never writes.
+            Err(Ending::Done(_)) => return Ok(false),
+            numbered => numbered?,
+        }
+        let has_committed = steps
+            .attend(&self.node, rule_out(&self.node, steps.recorded_id))
+            .await;
+        let is_pop = |request: &Vec<bytes::Bytes>| {
+            let spec = commands::find(&request[0]);
+            spec.is_some_and(|spec| spec.name.contains("pop"))
+        };
+        let pops = steps.unconsumed.requests()[steps.state.queued..][..count]
+            .iter()
+            .any(is_pop);
+        Ok(has_committed.map_err(|_| gone())?? && kind == Kind::Burst && pops && steps.state.muted == 0)
+    }
+}
