@@ -4,7 +4,7 @@
 //! `HELLO CLUSTER-ID`, which needs no login. The first answer at a given address decides which cluster is meant. This guards against
 //! mistakes; only TLS guards against a server that lies.
 //!
-//! The client and the tools must therefore open all connections through `Identity::connect`.
+//! The client and the tools must therefore open all connections through `Identity::connect`, and the proxy through `Identity::resumable`.
 //!
 //! Nodes before release 0.3.0 tell their cluster only in `INFO`, after the login. They are asked that way unless the cluster is known to have
 //! no such nodes. If the user may not run `INFO`, they are used only at the given addresses.
@@ -72,6 +72,44 @@ impl Identity {
             self.all_tell.store(false, Ordering::Relaxed);
         }
         self.is_replaceable
+    }
+
+    /// The cluster's id, once a node has told it.
+    #[must_use]
+    pub fn id(&self) -> Option<String> {
+        self.id.lock().clone()
+    }
+
+    /// Greets a node as a proxy that applications reach at `proxy`, and returns the cluster's id. A cluster that has replaced the one that
+    /// was meant takes its place, but only at a given address (`docs/resumable.md`).
+    ///
+    /// # Errors
+    /// The node can't be used on this connection.
+    pub async fn resumable(&self, address: &str, stream: &mut Stream, proxy: &str) -> io::Result<String> {
+        let found = ask(stream, Request::read("HELLO").arg(("RESUMABLE", "PROXY", proxy))).await?;
+        let found = found.ok_or_else(|| io::Error::other("it is no node of Quorate 0.4 or later"))?;
+        let Some(meant) = self
+            .id()
+            .filter(|meant| *meant != found && self.is_given(address))
+        else {
+            return self.compare(&found).map(|()| found);
+        };
+        if !ask(stream, Request::read("REPLACES").arg(&meant))
+            .await
+            .is_ok_and(|yes| yes.is_some())
+        {
+            return Err(io::Error::other(format!(
+                "{} ({found:.8}, not {meant:.8}). If that is meant to replace it, send it QUORATE BACKUP REPLACES {meant} YES",
+                Identity::FOREIGN
+            )));
+        }
+        if let Some(id) = self.id.lock().as_mut().filter(|id| **id == meant) {
+            tracing::warn!(target: crate::LOG_TARGET, "cluster {found} has replaced {meant}");
+            *id = found;
+        }
+        Err(io::Error::other(
+            "another cluster has replaced the one that was in use",
+        ))
     }
 
     pub(super) fn is_given(&self, address: &str) -> bool {

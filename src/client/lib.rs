@@ -138,6 +138,8 @@ pub use json::{Fields, Json};
 pub use lock::{Lock, LockGuard};
 pub use messages::{Heard, Messages};
 use nodes::Nodes;
+#[doc(hidden)]
+pub use nodes::search::first_to_open;
 use numbers::{Numbered, Numbers};
 pub use pops::{Popped, Pops};
 use quorate_base::RequestId;

@@ -6,7 +6,7 @@
 //! to the nearest ones (`near`).
 
 mod near;
-mod search;
+pub(crate) mod search;
 
 use std::collections::BTreeMap;
 use std::io;

@@ -43,7 +43,8 @@ impl Drop for Share {
     }
 }
 
-fn raise_limit() {
+/// Raises the process's soft limit to the hard limit.
+pub fn raise_limit() {
     let limit = getrlimit(Resource::Nofile);
     let Some(raised) = raised(limit) else { return };
     if let Err(e) = setrlimit(Resource::Nofile, raised) {

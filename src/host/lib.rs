@@ -67,6 +67,7 @@ pub use memory::{LookAtMemory, Room, system_memory, with_stated_limit};
 pub use names::look_up;
 pub use net::{
     Duplex, Listener, Network, ReadHalf, SimulatedListener, Stream, Tcp, WriteHalf, backlog, keep_alive,
+    listen,
 };
 #[cfg(feature = "server")]
 pub use node_network::{NodeNetwork, Proofs};

@@ -76,7 +76,10 @@ impl Network for Tcp {
 
 /// Listens with [`LISTEN_BACKLOG`]. The standard library's backlog is too short for thousands of clients that
 /// reconnect at once: the kernel would drop their SYN packets, and they would retry after 1, 3, 7 … seconds.
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+///
+/// # Errors
+/// Those of the system calls.
+pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = if address.is_ipv4() {
         TcpSocket::new_v4()?
     } else {

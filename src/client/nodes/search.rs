@@ -8,6 +8,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -29,28 +30,17 @@ impl Nodes {
             let addresses = self.addresses();
             let count = addresses.len();
             let share = CONNECTING.min(deadline.saturating_duration_since(Instant::now())) / count as u32;
-            let mut untried = (first..first + count).map(|at| at % count);
-            let mut attempts = Vec::new();
-            while Instant::now() < deadline {
-                let mut until = deadline;
-                if let Some(at) = untried.next() {
-                    attempts.push((at, Box::pin(open(Arc::clone(&addresses[at])))));
-                    until = deadline.min(Instant::now() + share);
-                } else if attempts.is_empty() {
-                    break;
+            let order = (first..first + count).map(|at| at % count);
+            let open = |at: usize| open(Arc::clone(&addresses[at]));
+            let failed = |at, e: io::Error| drop(self.failures.lock().insert(at, e.to_string()));
+            match first_to_open(order, share, deadline, open, failed).await {
+                Some((at, Ok(opened))) => {
+                    self.failures.lock().clear();
+                    return Ok((at, opened));
                 }
-                match timeout_at(until, first_to_end(&mut attempts)).await {
-                    Ok((at, Ok(opened))) => {
-                        self.failures.lock().clear();
-                        return Ok((at, opened));
-                    }
-                    // No other node would accept the user or the database either.
-                    Ok((_, Err(e))) if e.kind() == io::ErrorKind::InvalidInput => {
-                        return Err(Error::Invalid(e.to_string()));
-                    }
-                    Ok((at, Err(e))) => drop(self.failures.lock().insert(at, e.to_string())),
-                    Err(_) => {}
-                }
+                // No other node would accept the user or the database either.
+                Some((_, Err(e))) => return Err(Error::Invalid(e.to_string())),
+                None => {}
             }
             if Instant::now() + PAUSE >= deadline {
                 let error = self.nobody();
@@ -77,6 +67,33 @@ impl Nodes {
             .collect();
         Error::Unavailable(format!("no node answers; {}", each.join("; ")))
     }
+}
+
+/// Tries `open` once on each index, until it succeeds or fails with [`io::ErrorKind::InvalidInput`]. Other failures go to `failed`. `None`: all
+/// have failed, or the deadline has passed.
+pub async fn first_to_open<T, F: Future<Output = io::Result<T>>>(
+    mut order: impl Iterator<Item = usize>,
+    share: Duration,
+    deadline: Instant,
+    open: impl Fn(usize) -> F,
+    mut failed: impl FnMut(usize, io::Error),
+) -> Option<(usize, io::Result<T>)> {
+    let mut attempts = Vec::new();
+    while Instant::now() < deadline {
+        let mut until = deadline;
+        if let Some(at) = order.next() {
+            attempts.push((at, Box::pin(open(at))));
+            until = deadline.min(Instant::now() + share);
+        } else if attempts.is_empty() {
+            break;
+        }
+        match timeout_at(until, first_to_end(&mut attempts)).await {
+            Ok((at, Err(e))) if e.kind() != io::ErrorKind::InvalidInput => failed(at, e),
+            Ok(ended) => return Some(ended),
+            Err(_) => {}
+        }
+    }
+    None
 }
 
 /// Waits until one of the attempts ends, and removes it.
