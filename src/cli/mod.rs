@@ -3,6 +3,7 @@
 //!
 //! Doc comments on options and subcommands are the texts of `--help`; `-h` shows only their first paragraph.
 
+mod addresses;
 mod backup;
 mod bench;
 mod certificate;
@@ -23,6 +24,7 @@ mod nodes;
 #[cfg(feature = "otel")]
 mod otel;
 mod out;
+mod proxy;
 mod recover;
 mod redis_conf;
 mod relay;
@@ -167,6 +169,12 @@ enum Command {
     /// Run `quorate relay install URL` first. The relay outlives outages of PostgreSQL and the cluster; further relays with the same name are
     /// standbys. Exit code: 0 after SIGINT or SIGTERM, 1 if it can't go on, as after a gap or a lost slot, 2 if the arguments are wrong.
     Relay(relay::RelayOptions),
+    /// Run beside an application, so that its Redis connections outlive their node and each write runs once.
+    ///
+    /// The application connects to the proxy as to a single Redis, and logs in as usual. Prints a line once it can. SIGINT or SIGTERM lets
+    /// running commands finish, for up to 25 seconds. docs/proxy.md has the details. Exit code: 0 if it was stopped, 1 if it can't listen, 2
+    /// if the arguments are wrong.
+    Proxy(proxy::ProxyOptions),
     /// Export all data to an RDB file that Redis can load.
     ///
     /// The cluster stays online. An existing file is replaced only once the new one is complete and on disk. Exit code: 1 if the export
@@ -254,8 +262,11 @@ impl ServerOptions {
 pub fn main() -> ExitCode {
     let matches = variables::without_empty(Cli::command()).get_matches();
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|e| e.exit());
-    let runs_nodes = matches!(cli.command, Command::Dev(_) | Command::Server(_));
-    if let Err(why) = start_log(&cli.log, runs_nodes) {
+    let serves_clients = matches!(
+        cli.command,
+        Command::Dev(_) | Command::Server(_) | Command::Proxy(_)
+    );
+    if let Err(why) = start_log(&cli.log, serves_clients) {
         out::error(format_args!("--log: {why}"));
         return ExitCode::from(2);
     }
@@ -276,6 +287,7 @@ pub fn main() -> ExitCode {
         Command::Txn(options) => txn::run(&options),
         Command::Feed(options) => feed::run(&options),
         Command::Relay(options) => relay::run(&options),
+        Command::Proxy(options) => proxy::run(&options),
         Command::Upgrade(options) => upgrade::run(&options),
         Command::Export(options) => export::run(&options),
         Command::Import(options) => import::run(&options),
@@ -319,9 +331,9 @@ fn without_openraft(filter: &str) -> String {
 }
 
 /// The layers that are crates of their own. Their log lines have targets such as `quorate_raft::group`.
-const LAYERS: [&str; 12] = [
-    "base", "cluster", "config", "gateway", "host", "machine", "raft", "relay", "ring", "script", "storage",
-    "txn",
+const LAYERS: [&str; 13] = [
+    "base", "cluster", "config", "gateway", "host", "machine", "proxy", "raft", "relay", "ring", "script",
+    "storage", "txn",
 ];
 
 /// Lets a filter name a layer as `quorate::raft`, too.
@@ -332,7 +344,7 @@ fn with_crate_names(filter: &str) -> String {
     LAYERS.into_iter().fold(filter.into(), rename)
 }
 
-fn start_log(options: &LogOptions, runs_nodes: bool) -> Result<(), String> {
+fn start_log(options: &LogOptions, serves_clients: bool) -> Result<(), String> {
     // These are Redis's levels. The filter would take them for modules, and log nothing.
     let filter = match options.log.to_lowercase().as_str() {
         "warning" => "warn",
@@ -342,7 +354,7 @@ fn start_log(options: &LogOptions, runs_nodes: bool) -> Result<(), String> {
     };
     let filter = tracing_subscriber::EnvFilter::try_new(without_openraft(&with_crate_names(filter)))
         .map_err(|e| e.to_string())?;
-    let writer = if runs_nodes {
+    let writer = if serves_clients {
         let writer = log_writer::LogWriter::start(std::io::stderr()).map_err(|e| e.to_string())?;
         BoxMakeWriter::new(move || writer.clone())
     } else {

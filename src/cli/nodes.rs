@@ -1,7 +1,6 @@
 //! The options that say which nodes a command talks to, and errors for nodes that don't answer.
 
 use std::io;
-use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +9,8 @@ use bytes::BytesMut;
 use clap::Args;
 use futures::future::join_all;
 use quorate::client::{Client, Credentials, Frame, Identity, Options};
-use quorate::config::{ConfigFile, Way};
-use quorate::host::tls::{Connector, TlsFiles};
+use quorate::config::ConfigFile;
+use quorate::host::tls::Connector;
 use quorate::host::{Network, Stream, Tcp, look_up};
 use redis_protocol::error::RedisProtocolError;
 use redis_protocol::resp2::decode::decode_bytes_mut;
@@ -20,50 +19,20 @@ use redis_protocol::resp3::decode::complete;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
+use super::addresses::AddressOptions;
 use super::out;
 use super::user::UserOptions;
 
 /// Time limit for a node's answer. A user learns within two seconds that there is none.
 const TIMEOUT: Duration = Duration::from_millis(1800);
-/// The first nodes of `quorate dev` and `quorate init`.
-const DEFAULT: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
 
 /// Which nodes to ask.
 #[derive(Debug, Clone, Default, Args)]
 pub struct NodeOptions {
-    /// Client addresses (host:port) of nodes, not peer addresses, separated by commas. Default: the nodes of `quorate dev`.
-    #[arg(
-        long,
-        alias = "node",
-        global = true,
-        value_delimiter = ',',
-        value_name = "HOST:PORT"
-    )]
-    addr: Vec<String>,
-    /// The config file of the cluster, or of one node.
-    #[arg(long, global = true, value_name = "FILE", conflicts_with = "addr")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    addresses: AddressOptions,
     #[command(flatten)]
     user: UserOptions,
-    #[command(flatten)]
-    tls: TlsOptions,
-}
-
-/// Whether and how to connect by TLS.
-#[derive(Debug, Clone, Default, Args)]
-struct TlsOptions {
-    /// Connect with TLS. Implied by rediss:// addresses, and by a config file whose client port requires TLS.
-    #[arg(long, global = true)]
-    tls: bool,
-    /// CA certificate (PEM) that issued the nodes' certificates. Default: the one in the config file, or the system trust store.
-    #[arg(long, global = true, value_name = "FILE")]
-    cacert: Option<PathBuf>,
-    /// Client certificate (PEM), for nodes that require one; needs --key.
-    #[arg(long, global = true, value_name = "FILE")]
-    cert: Option<PathBuf>,
-    /// Private key (PEM) of --cert.
-    #[arg(long, global = true, value_name = "FILE")]
-    key: Option<PathBuf>,
 }
 
 /// The nodes that a command talks to, and how it connects to them and logs in.
@@ -81,36 +50,17 @@ pub struct Nodes {
     identity: Arc<Identity>,
 }
 
-/// What an address of --addr says: whether to connect by TLS, as which user, and to which `host:port`.
-fn parse(address: &str) -> Result<(bool, Option<&str>, &str), String> {
-    let (is_by_tls, rest) = match address.strip_prefix("rediss://") {
-        Some(rest) => (true, rest),
-        None => (false, address.strip_prefix("redis://").unwrap_or(address)),
-    };
-    let (user, host) = match rest.rsplit_once('@') {
-        Some((user, host)) => (Some(user), host),
-        None => (None, rest),
-    };
-    if user.is_some_and(|user| user.contains(':')) {
-        return Err(
-            "--addr: leave the password out, because other users of this machine can see it here. Set QUORATE_PASSWORD or --password-file"
-                .into(),
-        );
-    }
-    Ok((is_by_tls, user, host.trim_end_matches('/')))
-}
-
 impl NodeOptions {
     /// Whether the user has named no nodes.
     pub fn is_default(&self) -> bool {
-        self.addr.is_empty() && self.config.is_none()
+        self.addresses.addr.is_empty() && self.addresses.config.is_none()
     }
 
     /// Adds addresses that were given in another way. A config file has precedence.
     pub fn or(&self, addresses: &[String]) -> NodeOptions {
         let mut options = self.clone();
-        if options.config.is_none() {
-            options.addr.extend_from_slice(addresses);
+        if options.addresses.config.is_none() {
+            options.addresses.addr.extend_from_slice(addresses);
         }
         options
     }
@@ -127,72 +77,32 @@ impl NodeOptions {
     }
 
     fn find(&self) -> Result<Nodes, String> {
-        let TlsOptions {
-            tls,
-            cacert,
-            cert,
-            key,
-        } = &self.tls;
-        if cert.is_some() != key.is_some() {
-            return Err("--cert and --key must be given together".into());
-        }
-        let (way, user) = match &self.config {
-            Some(file) => (
-                ConfigFile::way_for_clients(file).map_err(|e| e.to_string())?,
-                None,
-            ),
-            None => self.given()?,
-        };
-        let by_tls = way.is_by_tls || *tls || cacert.is_some() || cert.is_some();
-        let files = TlsFiles {
-            authority: cacert.clone().or(way.authority),
-            certificate: cert.clone().zip(key.clone()),
-        };
-        let connector = by_tls.then(|| Connector::new(&files)).transpose();
+        let (way, user, tls) = self.addresses.way()?;
         // A certificate names the user already.
-        let in_config = way.password.as_ref().filter(|_| cert.is_none());
+        let in_config = way
+            .password
+            .as_ref()
+            .filter(|_| !self.addresses.has_certificate());
         let in_config = in_config.map(|password| Credentials::new("default", password.reveal()));
         Ok(Nodes {
             identity: Arc::new(Identity::new(&way.addresses)),
             addresses: way.addresses,
             ids: way.ids,
             name: self.cluster_name()?,
-            tls: connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?,
+            tls,
             credentials: self.user.credentials(user)?.or(in_config),
         })
     }
 
     fn cluster_name(&self) -> Result<Option<String>, String> {
         // A pipe can be read only once.
-        let path = self.config.as_deref().filter(|path| path.is_file());
+        let path = self.addresses.config.as_deref().filter(|path| path.is_file());
         let file = path.map(ConfigFile::load_for_client);
         Ok(match file.transpose().map_err(|e| e.to_string())? {
             Some(ConfigFile::Cluster(config)) => Some(config.cluster.name),
             Some(ConfigFile::Node(node)) => node.name,
             None => None,
         })
-    }
-
-    /// The way to the nodes in --addr, or to the default ones, and the user in an address.
-    fn given(&self) -> Result<(Way, Option<&str>), String> {
-        let (mut addresses, mut is_by_tls, mut user) = (Vec::new(), false, None);
-        for address in &self.addr {
-            let (by_tls, named, host) = parse(address)?;
-            addresses.push(host.to_owned());
-            is_by_tls |= by_tls;
-            user = user.or(named);
-        }
-        if addresses.is_empty() {
-            addresses.extend(DEFAULT.map(String::from));
-        }
-        let way = Way {
-            addresses,
-            ids: Vec::new(),
-            is_by_tls,
-            authority: None,
-            password: None,
-        };
-        Ok((way, user))
     }
 
     /// What to do if no node can be used, for these reasons.
@@ -209,12 +119,12 @@ impl NodeOptions {
     }
 
     fn how_to_start(&self) -> String {
-        match &self.config {
+        match &self.addresses.config {
             Some(file) => format!(
                 "Start the nodes: quorate server --config {} --node 1, and so on",
                 file.display()
             ),
-            None if self.addr.is_empty() => {
+            None if self.addresses.addr.is_empty() => {
                 "Start a cluster with `quorate dev`, or name running nodes with --addr HOST:PORT or --config FILE".into()
             }
             None => "Start the nodes, or name others with --addr HOST:PORT".into(),
@@ -471,16 +381,5 @@ mod tests {
         assert!(advice("NOAUTH Authentication required").starts_with("Log in"));
         assert!(advice("the port requires TLS: add --tls and --cacert").starts_with("Check --tls"));
         assert!(advice("loading: the node is loading its data").starts_with("Wait"));
-    }
-
-    #[test]
-    fn an_address_may_name_a_user_but_no_password() {
-        assert_eq!(parse("db1:7001"), Ok((false, None, "db1:7001")));
-        assert_eq!(
-            parse("rediss://ann@db1:7001/"),
-            Ok((true, Some("ann"), "db1:7001"))
-        );
-        let refused = parse("redis://ann:secret@db1:7001").expect_err("others could see it");
-        assert!(!refused.contains("secret"), "{refused}");
     }
 }

@@ -17,6 +17,7 @@ pub mod seeds;
 pub mod talk;
 
 // For comparisons with Redis, and with its recorded replies.
+pub mod proxy;
 pub mod redis;
 pub mod resp;
 pub mod script;

@@ -8,6 +8,7 @@ use serde_json::Value;
 use test_support::elections::allow_elections;
 use test_support::nodes::Nodes;
 use test_support::nodes::members::{Ran, quorate};
+use test_support::proxy::Proxy;
 use test_support::wait::eventually;
 use test_support::wire::Reply;
 
@@ -58,6 +59,14 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
     eventually("the node has kept the cluster's map", SOON, || {
         (has(&nodes, [groups; 3]) && has_kept_map(&nodes)).then_some(())
     });
+    let proxy = Proxy::start(&nodes.addresses(), &[]);
+    assert!(
+        proxy
+            .client()
+            .call(&["SET", "by-proxy", "1"])
+            .expect("it is up")
+            .is_ok()
+    );
     let ran = recover(&nodes, &["--lost", "2,3"]);
     assert_eq!(ran.code, Some(1), "{ran:?}");
     assert!(ran.err.contains("Stop it first"), "{ran:?}");
@@ -88,6 +97,10 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
         );
         assert!(client.call(&["SET", key, "w"]).expect("it is up").is_ok());
     }
+    assert_eq!(
+        proxy.client().call(&["INCR", "recovered"]).ok(),
+        Some(Reply::Int(1))
+    );
     eventually("the map has only what is left", SOON, || {
         has(&nodes, [groups, 0, 0]).then_some(())
     });

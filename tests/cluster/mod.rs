@@ -59,6 +59,7 @@ mod paused;
 mod power_loss;
 mod programs;
 mod protection;
+mod proxy;
 mod pubsub;
 mod queues;
 mod quorum_reads;

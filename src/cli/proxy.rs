@@ -1,0 +1,112 @@
+//! `quorate proxy`: gives the plain Redis clients on this machine connections that outlive their node.
+
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Args;
+use quorate_proxy::{Endpoint, Options, Proxy};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
+
+use super::addresses::AddressOptions;
+use super::manager::Manager;
+use super::out;
+
+/// Options of `quorate proxy`.
+#[derive(Debug, Args)]
+pub struct ProxyOptions {
+    /// Where applications connect: a port on loopback, HOST:PORT, or the path of a Unix socket. Separate several by commas.
+    #[arg(
+        long,
+        env = "QUORATE_PROXY_LISTEN",
+        default_value = "127.0.0.1:6379",
+        value_delimiter = ',',
+        value_name = "ADDRESS"
+    )]
+    listen: Vec<Endpoint>,
+    /// For how long a connection looks for a node that serves, before its commands get errors.
+    #[arg(long, env = "QUORATE_PROXY_DEADLINE", default_value = "30", value_name = "SECONDS", value_parser = deadline)]
+    deadline: Duration,
+    /// Serve /metrics for Prometheus at this address, and the probes /health/live and /health/ready.
+    #[arg(long, env = "QUORATE_PROXY_METRICS", value_name = "HOST:PORT")]
+    metrics: Option<String>,
+    /// Refuse connections beyond this number.
+    #[arg(long, default_value_t = 10_000, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    max_connections: u32,
+    /// Memory for requests and replies. Beyond it, a connection that needs more than 2 MiB gets errors and is closed.
+    #[arg(long, default_value = "512mb", value_name = "BYTES", value_parser = super::parse_size)]
+    max_buffers: u64,
+    #[command(flatten)]
+    nodes: AddressOptions,
+}
+
+fn deadline(text: &str) -> Result<Duration, &'static str> {
+    let seconds = text
+        .parse()
+        .ok()
+        .filter(|seconds| *seconds > 0.0 && *seconds < 600.0);
+    let wrong =
+        "not a number of seconds above 0 and below 600, after which the cluster may have forgotten a write";
+    seconds.map(Duration::from_secs_f64).ok_or(wrong)
+}
+
+pub fn run(options: &ProxyOptions) -> ExitCode {
+    execute(options).err().unwrap_or(ExitCode::SUCCESS)
+}
+
+fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
+    let (nodes, network) = options.nodes.without_login().map_err(|why| {
+        out::error(why);
+        ExitCode::from(2)
+    })?;
+    let options = Options {
+        listen: options.listen.clone(),
+        metrics: options.metrics.clone(),
+        nodes,
+        network,
+        deadline: options.deadline,
+        connections_max: options.max_connections as usize,
+        buffers_max: usize::try_from(options.max_buffers).unwrap_or(usize::MAX),
+    };
+    super::ignore_hangups()?;
+    let runtime = super::runtime()?;
+    let served = runtime.block_on(serve(options));
+    // Doesn't wait for a DNS lookup that hangs.
+    runtime.shutdown_background();
+    served.map_err(|why| {
+        out::error(why);
+        ExitCode::FAILURE
+    })
+}
+
+async fn serve(options: Options) -> Result<(), String> {
+    let listen = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
+    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let proxy = Proxy::bind(options).await?;
+    let endpoints: Vec<String> = proxy.endpoints().map(Endpoint::to_string).collect();
+    let metrics = proxy.metrics_address().transpose().map_err(|e| e.to_string())?;
+    let metrics = metrics.map(|address| format!("; metrics at http://{address}/metrics"));
+    // The proxy serves even if this can't be printed.
+    let _ = out::print(&format!(
+        "the proxy listens at {}{}\n",
+        endpoints.join(", "),
+        metrics.unwrap_or_default()
+    ));
+    let manager = Manager::find();
+    manager.tell("READY=1");
+    let (stop, mut stopped) = watch::channel(());
+    let two_signals = async {
+        for _ in 0..2 {
+            tokio::select! {
+                _ = terminate.recv() => {}
+                _ = interrupt.recv() => {}
+            }
+            manager.tell("STOPPING=1");
+            stop.send_replace(());
+        }
+    };
+    tokio::select! {
+        () = proxy.serve(async { drop(stopped.changed().await) }) => Ok(()),
+        () = two_signals => Err("stopped by a second signal, without waiting for the connections".into()),
+    }
+}

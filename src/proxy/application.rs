@@ -1,0 +1,132 @@
+//! An application's socket, with the requests that no step has taken yet and the replies that it hasn't read.
+
+use std::future::poll_fn;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+
+use crate::buffer::Buffer;
+use crate::session::PIECE_BYTES;
+use quorate_host::Duplex;
+
+/// With so many unread replies, the node isn't read. It then applies its own limits, for example to a slow subscriber.
+const UNREAD_BYTES: usize = 256 << 10;
+/// After this time without progress, more than one piece of requests is read.
+const STALL: Duration = Duration::from_millis(50);
+/// The end of the stream comes behind all requests. This much is read to find it while a node keeps the application waiting.
+const READ_AHEAD_BYTES: usize = 16 << 20;
+/// Time for an application to close its side after the proxy has.
+const LINGER: Duration = Duration::from_secs(1);
+
+pub(crate) struct Application {
+    socket: Box<dyn Duplex>,
+    pub queued: Buffer,
+    replies: Buffer,
+    /// When its last bytes have come, and when it has last taken some.
+    pub heard_at: Instant,
+    served_at: Instant,
+    /// It sends no more, but may still read.
+    pub has_ended: bool,
+    is_deaf: bool,
+}
+
+impl Application {
+    pub(crate) fn new(socket: Box<dyn Duplex>) -> Application {
+        let now = Instant::now();
+        Application {
+            socket,
+            queued: Buffer::default(),
+            replies: Buffer::default(),
+            heard_at: now,
+            served_at: now,
+            has_ended: false,
+            is_deaf: false,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        self.queued.len() + self.replies.len()
+    }
+
+    pub(crate) fn is_behind(&self) -> bool {
+        self.replies.len() >= UNREAD_BYTES
+    }
+
+    /// When to read on although a piece is waiting. Many libraries send a whole pipeline before they read, so they would wait for ever.
+    pub(crate) fn reads_ahead_at(&self) -> Option<Instant> {
+        let has_room = self.is_behind() || self.queued.len() < READ_AHEAD_BYTES;
+        (has_room && self.queued.len() >= PIECE_BYTES).then(|| self.served_at + STALL)
+    }
+
+    /// Notes that a step has taken requests.
+    pub(crate) fn take(&mut self, bytes: usize, now: Instant) {
+        self.queued.remove(bytes);
+        self.served_at = now;
+    }
+
+    /// Reads once, if there is room. Returns whether anything has happened.
+    pub(crate) fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let has_room = self.queued.len() < PIECE_BYTES || self.reads_ahead_at().is_some_and(|at| at <= now);
+        if self.has_ended || !has_room {
+            return false;
+        }
+        match self.queued.poll_fill(&mut self.socket, cx) {
+            Poll::Ready(Ok(1..)) => self.heard_at = now,
+            Poll::Ready(Ok(0) | Err(_)) => self.has_ended = true,
+            Poll::Pending => return false,
+        }
+        true
+    }
+
+    pub(crate) fn reply(&mut self, bytes: &[u8]) {
+        if !self.is_deaf {
+            self.replies.add(bytes);
+        }
+    }
+
+    /// Returns whether anything has happened.
+    pub(crate) fn send(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        match self.replies.drain_to(&mut self.socket, cx) {
+            Ok(false) => return false,
+            Ok(true) => self.served_at = now,
+            // Its requests still count, and the next read finds their end.
+            Err(_) => {
+                self.is_deaf = true;
+                self.replies.clear();
+            }
+        }
+        true
+    }
+
+    /// Sends the last replies, for as long as the application takes some in each `patience`, and drops further requests. Closing with
+    /// unread ones would reset the connection, and that can destroy replies.
+    pub(crate) async fn close(mut self, patience: Duration) {
+        let mut until = Instant::now() + patience;
+        while !self.replies.is_empty() {
+            match tokio::time::timeout_at(until, poll_fn(|cx| self.poll_closing(cx))).await {
+                Ok(()) => until = until.max(self.served_at + patience),
+                Err(_) => return,
+            }
+        }
+        if !self.has_ended && self.socket.shutdown().await.is_ok() {
+            let ending = async {
+                while !self.has_ended {
+                    poll_fn(|cx| self.poll_closing(cx)).await;
+                }
+            };
+            // An idle connection in a pool notices only when it is used.
+            let _ = timeout(LINGER, ending).await;
+        }
+    }
+
+    fn poll_closing(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        self.queued.clear();
+        let now = Instant::now();
+        if self.send(cx, now) | self.receive(cx, now) {
+            return Poll::Ready(());
+        }
+        Poll::Pending
+    }
+}

@@ -1,0 +1,331 @@
+//! Serves one connection of an application: moves its requests into steps, and goes from node to node. `ending.rs` says when that is over.
+//!
+//! One task polls both sockets and one timer. It always looks at the application first: once that has given up, no frame may be applied,
+//! because the node can put a popped element back only as long as the step's number is the session's last.
+
+mod ending;
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
+
+use self::ending::{End, Phase};
+use crate::Shared;
+use crate::application::Application;
+use crate::link::{Link, PAUSE, SILENCE};
+use crate::metrics::Share;
+use crate::nodes::Start;
+use crate::requests::may_write;
+use crate::session::{Frame, PIECE_BYTES, Session};
+use crate::unsettled::{Ticket, earlier_ones};
+use quorate_host::{BoxFuture, Duplex};
+
+enum Way {
+    Dialling(BoxFuture<'static, Result<Link, String>>),
+    Linked(Link),
+}
+
+/// Requests that wait for the writes of closed connections.
+struct Held {
+    bytes: usize,
+    since: Instant,
+    earlier_ones: BoxFuture<'static, ()>,
+}
+
+/// The failures since the last `DONE`.
+struct Failing {
+    since: Instant,
+    last: String,
+}
+
+struct Connection {
+    shared: Arc<Shared>,
+    /// Where the application has reached the proxy.
+    proxy: Arc<str>,
+    application: Application,
+    session: Session,
+    way: Way,
+    /// The address of its last link.
+    node: Option<String>,
+    held: Option<Held>,
+    failing: Option<Failing>,
+    phase: Phase,
+    ticket: Option<Ticket>,
+    /// When a byte has last moved on the link.
+    moved_at: Instant,
+    /// Since when the oldest request has been waiting without any progress.
+    waits_since: Instant,
+    timer: Pin<Box<Sleep>>,
+    memory: Share,
+}
+
+fn dial(shared: &Arc<Shared>, proxy: &Arc<str>, start: Start, pauses: bool) -> Way {
+    let (shared, proxy) = (Arc::clone(shared), Arc::clone(proxy));
+    Way::Dialling(Box::pin(async move {
+        if pauses {
+            sleep(PAUSE).await;
+        }
+        shared.nodes.connect(&start, &proxy).await
+    }))
+}
+
+pub(crate) async fn serve(shared: Arc<Shared>, socket: Box<dyn Duplex>, proxy: Arc<str>) {
+    let now = Instant::now();
+    let mut connection = Connection {
+        application: Application::new(socket),
+        session: Session::new(),
+        way: dial(&shared, &proxy, Start::Spread(None), false),
+        node: None,
+        held: None,
+        failing: None,
+        phase: Phase::Serving,
+        ticket: None,
+        moved_at: now,
+        waits_since: now,
+        timer: Box::pin(sleep_until(now + SILENCE)),
+        memory: Share::of(&shared.metrics.buffer_bytes),
+        shared: Arc::clone(&shared),
+        proxy,
+    };
+    let end = tokio::select! {
+        biased;
+        end = poll_fn(|cx| connection.poll(cx)) => end,
+        () = shared.stopping.cancelled() => {
+            connection.stop();
+            poll_fn(|cx| connection.poll(cx)).await
+        }
+    };
+    Box::pin(connection.end(end)).await;
+}
+
+impl Connection {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
+        loop {
+            match self.advance(cx, Instant::now()) {
+                Ok(true) => {}
+                Ok(false) => return Poll::Pending,
+                Err(end) => return Poll::Ready(end),
+            }
+        }
+    }
+
+    /// Returns whether anything has happened.
+    fn advance(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
+        if !self.has_requests() {
+            self.waits_since = now;
+        }
+        if self.takes_requests(now) && self.application.receive(cx, now) {
+            // A step costs a round to the disks, so it gets all that is there.
+            self.check_memory()?;
+            return if self.application.has_ended {
+                self.note_close(now)
+            } else {
+                Ok(())
+            }
+            .map(|()| true);
+        }
+        let mut has_moved = self.take_from_node(cx, now)?;
+        has_moved |= self.application.send(cx, now);
+        self.check_phase(now)?;
+        has_moved |= self.give_to_node(cx, now);
+        self.check_memory()?;
+        Ok(has_moved || self.check_timer(cx, now)?)
+    }
+
+    /// Whether a request is waiting for its reply.
+    fn has_requests(&self) -> bool {
+        let Session {
+            is_open,
+            has_more,
+            sent,
+            ..
+        } = &self.session;
+        *is_open && !sent.is_empty() || *has_more || !self.application.queued.is_empty()
+    }
+
+    fn take_from_node(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
+        let link = match &mut self.way {
+            Way::Dialling(dialling) => {
+                let Poll::Ready(dialled) = dialling.as_mut().poll(cx) else {
+                    return Ok(false);
+                };
+                return self.resume(dialled, now).map(|()| true);
+            }
+            Way::Linked(link) => link,
+        };
+        if self.application.is_behind() {
+            self.moved_at = now;
+            return Ok(false);
+        }
+        let failure = match link.receive(cx) {
+            Ok(false) => return Ok(false),
+            Ok(true) => self.take_frames(now)?,
+            Err(error) => {
+                link.seat.avoid(&error.to_string());
+                Err(error.to_string())
+            }
+        };
+        self.moved_at = now;
+        failure.or_else(|why| self.fail(&why, now)).map(|()| true)
+    }
+
+    fn resume(&mut self, dialled: Result<Link, String>, now: Instant) -> Result<(), End> {
+        if self.shared.nodes.has_left(self.session.cluster.as_ref()) {
+            return Err(End::GivenUp(
+                "another cluster has replaced this connection's".into(),
+            ));
+        }
+        let mut link = match dialled {
+            Ok(link) => link,
+            Err(why) => return self.fail(&why, now),
+        };
+        self.session.cluster = Some(link.cluster.clone());
+        self.session.resume("STEP", &mut link.output);
+        (self.node, self.moved_at) = (Some(link.seat.address().into()), now);
+        self.way = Way::Linked(link);
+        Ok(())
+    }
+
+    /// The inner error is why the link has to be left.
+    fn take_frames(&mut self, now: Instant) -> Result<Result<(), String>, End> {
+        let Way::Linked(link) = &mut self.way else {
+            return Ok(Ok(()));
+        };
+        loop {
+            let frame = match Frame::first(&link.input) {
+                Ok(Some(frame)) => frame,
+                other => return Ok(other.map(drop)),
+            };
+            match frame.kind {
+                b"DONE" => {
+                    if let Err(why) = self.session.end_step(&frame) {
+                        return Ok(Err(why));
+                    }
+                    self.application.reply(frame.data);
+                    self.failing = None;
+                    if frame.makes_progress() {
+                        self.waits_since = now;
+                    }
+                }
+                b"PUSH" => self.application.reply(frame.data),
+                b"NODES" => self.shared.nodes.learn(&link.cluster, frame.data),
+                b"END" => {
+                    self.application.reply(frame.data);
+                    return Err(End::Ended);
+                }
+                b"FAIL" => return Err(End::Failed(String::from_utf8_lossy(frame.data).into())),
+                _ => {}
+            }
+            link.input.remove(frame.bytes);
+        }
+    }
+
+    /// Goes on at another node.
+    fn fail(&mut self, why: &str, now: Instant) -> Result<(), End> {
+        let last = match &self.way {
+            Way::Linked(link) => format!("{}: {why}", link.seat.address()),
+            Way::Dialling(_) => why.into(),
+        };
+        let earlier = self.failing.as_ref().map(|failing| failing.since);
+        let start = match (self.node.clone(), earlier) {
+            (Some(node), Some(_)) => Start::After(node),
+            (node, _) => Start::Spread(node),
+        };
+        self.shared
+            .metrics
+            .failovers
+            .add(usize::from(earlier.is_none() && self.node.is_some()));
+        self.failing = Some(Failing {
+            since: earlier.unwrap_or(now),
+            last,
+        });
+        self.way = dial(&self.shared, &self.proxy, start, earlier.is_some());
+        match self.phase {
+            // Its application has left, and may have written newer values by the time a node is found.
+            Phase::Draining => Err(End::Closed),
+            _ => Ok(()),
+        }
+    }
+
+    fn give_to_node(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
+        let may_open = !self.session.is_open && !self.application.is_behind();
+        let bytes = match (may_open, self.session.has_more) {
+            (true, true) => Some(0),
+            (true, false) => self.next_piece(cx, now),
+            (false, _) => None,
+        };
+        let Way::Linked(link) = &mut self.way else {
+            return false;
+        };
+        if let Some(bytes) = bytes {
+            self.session
+                .open_step(&self.application.queued[..bytes], &mut link.output);
+            self.application.take(bytes, now);
+        }
+        let has_moved = link.send(cx) || bytes.is_some();
+        if has_moved {
+            self.moved_at = now;
+        }
+        has_moved
+    }
+
+    /// How many of the queued bytes the next step may take now.
+    fn next_piece(&mut self, cx: &mut Context<'_>, now: Instant) -> Option<usize> {
+        if matches!(self.way, Way::Dialling(_)) || self.application.queued.is_empty() {
+            return None;
+        }
+        if self.held.is_none() {
+            let bytes = self.application.queued.len().min(PIECE_BYTES);
+            if self.shared.unsettled.count() == 0
+                || !may_write(&[&self.session.sent, &self.application.queued[..bytes]])
+            {
+                return Some(bytes);
+            }
+            let earlier_ones = Box::pin(earlier_ones(Arc::clone(&self.shared), self.application.has_ended));
+            self.held = Some(Held {
+                bytes,
+                since: now,
+                earlier_ones,
+            });
+        }
+        let is_free = |held: &mut Held| held.earlier_ones.as_mut().poll(cx).is_ready();
+        self.held.take_if(is_free).map(|held| held.bytes)
+    }
+
+    /// Acts on the time limits that have passed, and sets the timer for the next one. Returns whether anything has happened.
+    fn check_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
+        let silent_at = self.moved_at + SILENCE;
+        if let Way::Linked(link) = &mut self.way
+            && silent_at <= now
+        {
+            if self.session.is_open {
+                link.seat.avoid("it is silent");
+                self.fail("the node is silent", now)?;
+            } else {
+                // Otherwise a subscriber would never notice that its node hangs.
+                self.session.open_step(b"", &mut link.output);
+            }
+            self.moved_at = now;
+            return Ok(true);
+        }
+        let others = [
+            Some(silent_at),
+            self.application.reads_ahead_at(),
+            self.check_deadlines(now)?,
+        ];
+        let next = others
+            .into_iter()
+            .flatten()
+            .filter(|at| *at > now)
+            .min()
+            .unwrap_or(now + SILENCE);
+        // Setting the timer for each request would cost more than to be woken early now and then.
+        if self.timer.is_elapsed() || next < self.timer.deadline() {
+            self.timer.as_mut().reset(next);
+        }
+        Ok(self.timer.as_mut().poll(cx).is_ready())
+    }
+}

@@ -1,0 +1,180 @@
+//! What a client keeps of one resumable connection, and the messages and frames of `docs/resumable.md`. Does no I/O.
+
+use std::io::Write;
+
+use crate::buffer::Buffer;
+use crate::requests::{Requests, writes};
+use quorate_host::random_u64;
+
+pub(crate) const PIECE_BYTES: usize = 512 << 10;
+/// A longer line is not from a node.
+const LINE_BYTES: usize = 64 << 10;
+
+pub(crate) struct Frame<'a> {
+    pub kind: &'a [u8],
+    consumed: usize,
+    more: bool,
+    state: &'a [u8],
+    pub data: &'a [u8],
+    /// Its size with the first line.
+    pub bytes: usize,
+}
+
+impl Frame<'_> {
+    /// The first frame, if all of it has arrived. The error is why the client has to go on at another node.
+    pub(crate) fn first(input: &[u8]) -> Result<Option<Frame<'_>>, String> {
+        let foreign = || "the reply is not from a Quorate node".to_owned();
+        let Some(end) = input.iter().take(LINE_BYTES).position(|&byte| byte == b'\n') else {
+            return if input.len() < LINE_BYTES {
+                Ok(None)
+            } else {
+                Err(foreign())
+            };
+        };
+        let line = match input[..end].trim_ascii_end() {
+            [b'+', line @ ..] => line,
+            [b'-', why @ ..] => return Err(String::from_utf8_lossy(why).into()),
+            _ => return Err(foreign()),
+        };
+        let mut words = line.split(|&byte| byte == b' ');
+        let kind = words.next().unwrap_or_default();
+        let mut number = || std::str::from_utf8(words.next()?).ok()?.parse::<usize>().ok();
+        let (Some(consumed), Some(more), Some(state), Some(data)) = (number(), number(), number(), number())
+        else {
+            return Err(foreign());
+        };
+        let body = input[end + 1..].get(..state.saturating_add(data));
+        Ok(body.map(|body| Frame {
+            kind,
+            consumed,
+            more: more == 1,
+            state: &body[..state],
+            data: &body[state..],
+            bytes: end + 1 + body.len(),
+        }))
+    }
+
+    /// Whether the step has answered or consumed anything.
+    pub(crate) fn makes_progress(&self) -> bool {
+        self.consumed > 0 || !self.data.is_empty()
+    }
+}
+
+fn message(out: &mut Buffer, words: &[&[u8]]) {
+    let line = |out: &mut Buffer, kind: char, number: usize| {
+        let mut line = std::io::Cursor::new([0; 24]);
+        // Each number fits.
+        let _ = write!(line, "{kind}{number}\r\n");
+        out.add(&line.get_ref()[..line.position() as usize]);
+    };
+    line(out, '*', words.len());
+    for word in words {
+        line(out, '$', word.len());
+        out.add(word);
+        out.add(b"\r\n");
+    }
+}
+
+pub(crate) struct Session {
+    name: u128,
+    number: u64,
+    state: Vec<u8>,
+    pub sent: Buffer,
+    /// The id of the cluster that has got its first step.
+    pub cluster: Option<String>,
+    /// Whether a node has got the step `number`, and hasn't ended it.
+    pub is_open: bool,
+    /// Whether `sent` has requests for another step.
+    pub has_more: bool,
+}
+
+impl Session {
+    pub(crate) fn new() -> Session {
+        Session {
+            name: u128::from(random_u64()) << 64 | u128::from(random_u64()),
+            number: 1,
+            state: Vec::new(),
+            sent: Buffer::default(),
+            cluster: None,
+            is_open: false,
+            has_more: false,
+        }
+    }
+
+    /// The argument for `TXN STATUS`.
+    pub(crate) fn id(&self) -> String {
+        format!("{:032x}-{}", self.name, self.number)
+    }
+
+    /// Whether a node may commit, or may have committed, a write whose reply hasn't come.
+    pub(crate) fn is_in_doubt(&self) -> bool {
+        self.is_open && Requests::of(&[&self.sent]).any(|request| writes(&request))
+    }
+
+    /// The messages for a new link. `last` is `STEP` or `ABANDON`.
+    pub(crate) fn resume(&mut self, last: &str, out: &mut Buffer) {
+        let (name, number) = (format!("{:032x}", self.name), self.number.to_string());
+        message(out, &[b"RESUME", name.as_bytes(), number.as_bytes(), &self.state]);
+        let mut pieces = self.sent.chunks(PIECE_BYTES);
+        let end = pieces.next_back().unwrap_or_default();
+        for piece in pieces {
+            message(out, &[b"PART", piece]);
+        }
+        message(out, &[last.as_bytes(), end]);
+        self.is_open = true;
+    }
+
+    pub(crate) fn open_step(&mut self, piece: &[u8], out: &mut Buffer) {
+        self.sent.add(piece);
+        message(out, &[b"STEP", piece]);
+        self.is_open = true;
+    }
+
+    /// Takes a `DONE`.
+    pub(crate) fn end_step(&mut self, frame: &Frame<'_>) -> Result<(), String> {
+        if !self.is_open || frame.consumed > self.sent.len() {
+            return Err("the node has ended a step that it wasn't given".into());
+        }
+        self.number += 1;
+        self.sent.remove(frame.consumed);
+        if !frame.state.is_empty() {
+            self.state = frame.state.to_vec();
+        }
+        (self.is_open, self.has_more) = (false, frame.more);
+        Ok(())
+    }
+
+    /// Lets the cluster drop the session's replies, if that is possible now.
+    pub(crate) fn quit(&mut self, out: &mut Buffer) {
+        if !self.is_open && self.sent.is_empty() {
+            self.open_step(b"*1\r\n$4\r\nQUIT\r\n", out);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_frame_counts_only_when_it_is_whole() {
+        let input = b"+DONE 3 1 2 4\r\nss:1\r\n+PUSH";
+        let whole = Frame::first(input).expect("no error").expect("a frame");
+        assert_eq!(
+            (whole.state, whole.data, whole.bytes),
+            (&b"ss"[..], &b":1\r\n"[..], 21)
+        );
+        assert!((0..whole.bytes).all(|end| matches!(Frame::first(&input[..end]), Ok(None))));
+        let huge = format!("+DONE 0 0 {0} {0}\r\n", usize::MAX);
+        assert!(matches!(Frame::first(huge.as_bytes()), Ok(None)));
+        for wrong in [
+            &b"-TRYAGAIN\r\n"[..],
+            b"+OK\r\n",
+            b"HTTP/1.1 400\r\n",
+            &vec![b'+'; LINE_BYTES],
+        ] {
+            assert!(Frame::first(wrong).is_err());
+        }
+        assert!(Session::new().end_step(&whole).is_err());
+    }
+}

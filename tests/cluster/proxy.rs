@@ -1,0 +1,304 @@
+//! `quorate proxy` as a program. `tests/clients/packages.py` cuts its links at each place of a step, as it does those of the packages.
+
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpStream};
+use std::os::unix::net::{UnixListener, UnixStream};
+
+use test_support::elections::allow_elections;
+use test_support::nodes::members::quorate;
+use test_support::nodes::{Nodes, free_port};
+use test_support::proxy::Proxy;
+use test_support::wait::eventually;
+use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
+
+fn call(client: &mut Client, line: &str) -> Reply {
+    client
+        .call(&line.split(' ').collect::<Vec<_>>())
+        .expect("the proxy answers")
+}
+
+fn text(client: &mut Client, line: &str) -> String {
+    let reply = call(client, line);
+    reply.text().unwrap_or_else(|| format!("{reply:?}"))
+}
+
+fn links(proxy: &Proxy, nodes: &Nodes, node: u64) -> u64 {
+    proxy.metric(&format!("node_connections{{node=\"{}\"}}", nodes.address(node)))
+}
+
+fn connected(proxy: &Proxy, count: usize) -> Vec<Client> {
+    let ping = |mut client: Client| {
+        assert_eq!(call(&mut client, "PING"), Reply::Simple("PONG".into()));
+        client
+    };
+    (0..count).map(|_| ping(proxy.client())).collect()
+}
+
+fn blocked(proxy: &Proxy, nodes: &Nodes, key: &str) -> Client {
+    let mut worker = proxy.client();
+    call(&mut worker, &format!("CLIENT SETNAME {key}"));
+    worker
+        .send(&encode(&["BLPOP", key, "0"]))
+        .expect("the proxy reads");
+    eventually("the pop blocks", TIMEOUT, || {
+        let is_it = |line: &str| line.contains(&format!("name={key} ")) && line.contains("flags=b");
+        (1..=3)
+            .any(|node| text(&mut nodes.client(node), "CLIENT LIST").lines().any(is_it))
+            .then_some(())
+    });
+    worker
+}
+
+#[test]
+fn the_proxy_looks_like_one_server() {
+    let nodes = Nodes::start(|text| text);
+    let socket = nodes.node_dir(1).with_file_name("proxy.sock");
+    drop(UnixListener::bind(&socket).expect("a socket is left from an earlier run"));
+    let mut proxy = Proxy::start(
+        &nodes.addresses()[..1],
+        &["--listen", socket.to_str().expect("a plain name")],
+    );
+    assert!(proxy.get("/health/ready").starts_with("HTTP/1.0 200"));
+    no_reply_names_a_node(&proxy, &nodes);
+    connections_spread_and_find_each_other(&proxy, &nodes);
+    requests_run_although_their_client_has_closed(&proxy);
+    let (mut by_path, mut reply) = (UnixStream::connect(&socket).expect("it listens"), String::new());
+    by_path
+        .write_all(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
+        .expect("it reads");
+    by_path.read_to_string(&mut reply).expect("it answers");
+    assert_eq!(reply, "*-1\r\n+OK\r\n");
+    a_stop_lets_commands_finish(&mut proxy, &nodes);
+    assert!(!socket.exists());
+}
+
+fn no_reply_names_a_node(proxy: &Proxy, nodes: &Nodes) {
+    let mut client = proxy.client();
+    let of_sentinel = [
+        "MASTERS",
+        "REPLICAS mymaster",
+        "SENTINELS mymaster",
+        "GET-MASTER-ADDR-BY-NAME mymaster",
+    ];
+    let others = ["INFO server replication", "ROLE", "HELLO 2"].map(String::from);
+    for line in of_sentinel
+        .map(|sub| format!("SENTINEL {sub}"))
+        .iter()
+        .chain(&others)
+    {
+        let reply = call(&mut client, line);
+        assert!(!matches!(reply, Reply::Error(_)), "{line}: {reply:?}");
+        for port in nodes.addresses().iter().map(|address| address.port().to_string()) {
+            let has_port = |text: String| {
+                text.lines()
+                    .any(|line| line.contains("port") && line.contains(&port))
+            };
+            let in_words = format!("{:?}", Reply::Bulk(port.clone().into()));
+            assert!(
+                !reply.text().is_some_and(has_port) && !format!("{reply:?}").contains(&in_words),
+                "{line}"
+            );
+        }
+    }
+    let own =
+        ["127.0.0.1".into(), proxy.address.port().to_string()].map(|word: String| Reply::Bulk(word.into()));
+    assert_eq!(
+        call(&mut client, "SENTINEL GET-MASTER-ADDR-BY-NAME mymaster"),
+        Reply::Array(own.into())
+    );
+}
+
+fn connections_spread_and_find_each_other(proxy: &Proxy, nodes: &Nodes) {
+    let mut clients = connected(proxy, 30);
+    assert!((1..=3).all(|node| links(proxy, nodes, node) >= 5));
+    let id = call(&mut clients[0], "CLIENT ID").number().expect("an id");
+    for client in &mut clients[1..] {
+        assert!(call(client, &format!("CLIENT TRACKING ON REDIRECT {id}")).is_ok());
+    }
+}
+
+/// Sends all, closes its sending side, and returns the replies.
+fn at_once(proxy: &Proxy, requests: &str) -> String {
+    let (mut stream, mut replies) = (
+        TcpStream::connect(proxy.address).expect("it listens"),
+        String::new(),
+    );
+    stream.write_all(requests.as_bytes()).expect("it reads");
+    stream.shutdown(Shutdown::Write).expect("it is open");
+    stream.read_to_string(&mut replies).expect("it answers");
+    replies
+}
+
+fn requests_run_although_their_client_has_closed(proxy: &Proxy) {
+    // On a busy machine, the client may seem to have waited before it closed.
+    eventually("the requests run", TIMEOUT, || {
+        let replies = at_once(
+            proxy,
+            "DEL left\r\nRPUSH left a b\r\nGET none\r\nLPOP left\r\nBLPOP left 0\r\nDEL left\r\n",
+        );
+        replies.ends_with(":2\r\n$-1\r\n$1\r\na\r\n").then_some(())
+    });
+    assert_eq!(call(&mut proxy.client(), "LLEN left"), Reply::Int(1));
+}
+
+fn a_stop_lets_commands_finish(proxy: &mut Proxy, nodes: &Nodes) {
+    let (mut idle, mut worker) = (connected(proxy, 1).remove(0), blocked(proxy, nodes, "jobs"));
+    let mut writer = connected(proxy, 1).remove(0);
+    assert!(call(&mut nodes.client(1), "CLIENT PAUSE 600000 WRITE").is_ok());
+    writer.send(&encode(&["INCR", "last"])).expect("it reads");
+    eventually("the proxy has the write", TIMEOUT, || {
+        (proxy.metric("buffer_bytes")
+            >= (encode(&["BLPOP", "jobs", "0"]).len() + encode(&["INCR", "last"]).len()) as u64)
+            .then_some(())
+    });
+    proxy.terminate();
+    assert!(idle.receive().is_err() && proxy.get("/health/ready").contains("stopping"));
+    assert!(call(&mut nodes.client(1), "CLIENT UNPAUSE").is_ok());
+    assert_eq!(writer.receive().ok(), Some(Reply::Int(1)));
+    assert!(worker.receive().is_err() && proxy.wait_end().success());
+    assert_eq!(call(&mut nodes.client(1), "RPUSH jobs a"), Reply::Int(1));
+    assert_eq!(call(&mut nodes.client(1), "LLEN jobs"), Reply::Int(1));
+}
+
+#[test]
+fn buffers_and_connections_are_bounded() {
+    let nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(
+        &nodes.addresses(),
+        &["--max-buffers", "48mb", "--max-connections", "3"],
+    );
+    let (mut clients, value) = (connected(&proxy, 3), "x".repeat(100_000));
+    assert_eq!(
+        proxy.client().receive().ok(),
+        Some(Reply::Error("ERR max number of clients reached".into()))
+    );
+    // More than the sockets take in either direction, and the client reads only when it has sent all.
+    let replies = clients[0].pipeline(&vec![words(&["ECHO", &value]); 300]);
+    assert!(
+        replies
+            .expect("nothing stalls")
+            .iter()
+            .all(|reply| reply.text().as_ref() == Some(&value))
+    );
+    let replies = clients[1].pipeline(&vec![words(&["ECHO", &value]); 1000]);
+    assert!(replies.is_err(), "100 MB have fitted");
+    assert_eq!(proxy.metric("given_up_total"), 1);
+    assert_eq!(call(&mut clients[2], "INCR others"), Reply::Int(1));
+    drop(clients);
+    eventually("all memory is free", TIMEOUT, || {
+        (proxy.metric("buffer_bytes") + proxy.metric("connections") == 0).then_some(())
+    });
+}
+
+#[test]
+fn connections_outlive_dead_and_frozen_nodes() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&nodes.addresses(), &[]);
+    let (mut clients, mut worker) = (connected(&proxy, 12), blocked(&proxy, &nodes, "jobs"));
+    let mut count = |round: i64, strike: &mut dyn FnMut()| {
+        for (at, client) in clients.iter_mut().enumerate() {
+            client
+                .send(&encode(&["INCR", &format!("count:{at}")]))
+                .expect("it reads");
+        }
+        strike();
+        for client in &mut clients {
+            assert_eq!(client.receive().ok(), Some(Reply::Int(round)));
+        }
+    };
+    for node in 1..=3 {
+        count(node.try_into().expect("it is small"), &mut || nodes.kill(node));
+        nodes.start_node(node);
+    }
+    let frozen = (1..=3)
+        .max_by_key(|&node| links(&proxy, &nodes, node))
+        .expect("a node");
+    nodes.signal(frozen, "STOP");
+    count(4, &mut || {});
+    nodes.signal(frozen, "CONT");
+    count(5, &mut || {});
+    assert_eq!(call(&mut proxy.client(), "RPUSH jobs a"), Reply::Int(1));
+    assert!(matches!(worker.receive(), Ok(Reply::Array(_))));
+    assert!(proxy.metric("failovers_total") >= 12);
+}
+
+#[test]
+fn without_a_quorum_each_command_gets_an_error_at_the_deadline() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&nodes.addresses(), &["--deadline", "2"]);
+    let mut clients = connected(&proxy, 2);
+    for node in 1..=3 {
+        nodes.signal(node, "STOP");
+    }
+    let requests = [
+        vec![words(&["GET", "a"]), words(&["PING"])],
+        vec![words(&["INCR", "a"]); 2],
+    ];
+    for (client, requests) in clients.iter_mut().zip(&requests) {
+        client
+            .send(
+                &requests
+                    .iter()
+                    .flat_map(|request| encode(request))
+                    .collect::<Vec<u8>>(),
+            )
+            .expect("it reads");
+    }
+    for (client, start) in clients.iter_mut().zip(["CLUSTERDOWN", "UNKNOWN"]) {
+        for _ in 0..2 {
+            assert!(matches!(client.receive(), Ok(Reply::Error(why)) if why.starts_with(start)));
+        }
+        assert!(client.receive().is_err());
+    }
+    assert!(
+        proxy.get("/health/ready").starts_with("HTTP/1.0 503") && proxy.get("/health/live").contains("200")
+    );
+    assert_eq!(
+        [
+            proxy.metric("unknown_outcomes_total"),
+            proxy.metric("unsettled_connections")
+        ],
+        [1, 1]
+    );
+    for node in 1..=3 {
+        nodes.signal(node, "CONT");
+    }
+    eventually("a later write succeeds", TIMEOUT, || {
+        call(&mut proxy.client(), "SET a 100").is_ok().then_some(())
+    });
+    assert_eq!(proxy.metric("unsettled_connections"), 0);
+    assert_eq!(text(&mut proxy.client(), "GET a"), "100");
+}
+
+#[test]
+fn wrong_options_are_explained() {
+    let port = free_port().to_string();
+    let (own, taken) = (
+        format!("127.0.0.1:{port}"),
+        Proxy::start(&[([127, 0, 0, 1], free_port()).into()], &[]),
+    );
+    for (args, code, said) in [
+        (["--listen", "a:b", "--addr", &own], 2, "write PORT, HOST:PORT"),
+        (["--listen", "0", "--addr", "db1"], 2, "write HOST:PORT"),
+        (
+            ["--listen", "0", "--addr", "redis://ann@db1:7001"],
+            2,
+            "logs in by itself",
+        ),
+        (["--deadline", "600", "--addr", &own], 2, "below 600"),
+        (["--listen", &port, "--addr", &own], 1, "own address"),
+        (
+            ["--listen", &taken.address.to_string(), "--addr", &own],
+            1,
+            "with --listen",
+        ),
+    ] {
+        let ran = quorate(&[&["proxy"], &args[..]].concat());
+        assert!(
+            ran.code == Some(code) && ran.err.contains(said),
+            "{args:?}: {ran:?}"
+        );
+    }
+}
