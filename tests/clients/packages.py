@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""The conformance suite of the packages in src/clients: each write runs once and gets its real reply, wherever its connection is cut.
+"""The conformance suite of the proxy and the packages: each write runs once and gets its real reply, wherever its connection is cut.
 
     QUORATE_BIN=target/debug/quorate python tests/clients/packages.py [python|node|go|java …] [--only TEXT]
 
 Each package's `check` lints and builds it first, unless QUORATE_DRIVERS names a directory that has LANGUAGE/driver already. That needs Node.js
-with npm, Go, and a JDK with Maven. support/drivers.py describes the drivers. The last line is "N passed, M failed".
+with npm, Go, and a JDK with Maven. support/drivers.py describes the drivers; the proxy's is among Python's.
+The last line is "N passed, M failed".
 
 It takes long: `bash tests/long` runs it.
 """
@@ -21,10 +22,11 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from support import loading, transactions
+from support import giving_up, loading, transactions
 from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
+from support.giving_up import ordinary_error
 from support.two_ports import Cluster
 from support.wait import wait_until
 
@@ -32,7 +34,7 @@ AROUND_REPLY = [Place.BEFORE_REPLY, Place.INSIDE_REPLY, Place.AFTER_REPLY]
 EVERYWHERE = [Place.INSIDE_REQUEST, Place.AFTER_REQUEST, Place.LATE_REQUEST, *AROUND_REPLY]
 WRONGTYPE = {"error": "WRONGTYPE"}
 WORKERS = 8
-SHORT_DEADLINE_MS = 200
+SHORT_DEADLINE_MS = 500
 
 
 def new_key():
@@ -42,8 +44,8 @@ def new_key():
 class App:
     """A driver, with new proxies for each client that it opens."""
 
-    def __init__(self, name, program, cluster, foreign):
-        self.name, self.program, self.cluster, self.foreign = name, program, cluster, foreign
+    def __init__(self, name, program, cluster, foreign, heir):
+        self.name, self.program, self.cluster, self.foreign, self.heir = name, program, cluster, foreign, heir
         self.driver = self.net = None
         self.networks, self.db = [], 0
 
@@ -70,6 +72,10 @@ class App:
     def direct(self, *words):
         """Asks a node, with neither the package nor a proxy."""
         return self.cluster.call(*words, db=self.db)
+
+    def settle(self):
+        """Waits until writes no longer wait for an abandoned step, which may take longer than a short deadline."""
+        wait_until("the step is settled", lambda: self.driver.call("DEL", "absent") == 0, REPLY_SECONDS)
 
     def close(self):
         if self.driver:
@@ -209,10 +215,6 @@ def a_cut_login_keeps_user_database_and_protocol(app):
         equal(net.answered("absent")[-1], b"$-1\r\n" if lacks_resp3 else b"_\r\n")
 
 
-def ordinary_error(reply):
-    assert isinstance(reply, dict) and reply["error"] and not reply.get("id"), f"wanted an error without an id, got {reply}"
-
-
 def a_wrong_password_is_an_ordinary_error(app):
     app.open(password="wrong")
     ordinary_error(app.driver.call("INCR", new_key()))
@@ -238,6 +240,24 @@ def a_change_during_the_failover_is_a_conflict(app):
     equal(app.direct("GET", key), "101")
 
 
+def a_failover_alone_is_no_conflict(app):
+    app.connect()
+    for place in (Place.BEFORE_REQUEST, Place.AFTER_REQUEST, Place.BEFORE_REPLY):
+        app.net.steps.clear()
+        with app.net.cutting(place, word="EXEC", times=1):
+            equal(app.driver.ask("watch", key=new_key()), 1)
+        equal(len(app.net.answered("WATCH")), 1)
+
+
+def a_url_names_several_nodes(app):
+    net = app.network(app.cluster)
+    net.proxies[0].is_down = net.proxies[1].is_down = True
+    app.open(net, nodes=None, password=None, url=f"redis://shop:of%20the%20shop@{','.join(net.addresses)}/3")
+    key = new_key()
+    equal([app.driver.call("INCR", key), app.driver.call("ACL", "WHOAMI")], [1, "shop"])
+    equal(app.cluster.call("GET", key, db=3), "1")
+
+
 def a_pop_outlasts_a_cut_and_the_limit_for_silence(app):
     app.connect()
     key = new_key()
@@ -251,9 +271,10 @@ def a_pop_outlasts_a_cut_and_the_limit_for_silence(app):
 def silent_nodes_are_left(app):
     """One falls silent inside a reply, and the next never greets. Together they outlast the libraries' own timeouts."""
     app.connect()
-    app.net.proxies[1].is_silent = True
+    second = app.net.proxies[(app.net.proxies.index(app.net.in_use()) + 1) % 3]
+    second.is_silent = True
     integer(app, new_key(), partial(app.net.cutting, Place.SILENCE))
-    equal(set(app.net.proxies[1].heard), {b"HELLO"})
+    equal(set(second.heard), {b"HELLO"})
 
 
 def take_down(link):
@@ -264,7 +285,8 @@ def a_foreign_cluster_gets_no_password(app):
     net, [foreign] = app.network(app.cluster), app.network(app.foreign).proxies
     app.connect(net, nodes=[net.addresses[0], foreign.address, net.addresses[1]])
     integer(app, new_key(), partial(net.cutting, Place.BEFORE_REPLY, then=take_down))
-    equal(set(foreign.heard), {b"HELLO"})
+    # The proxy may have begun with the last address.
+    assert set(foreign.heard) == {b"HELLO", b"REPLACES"} or (app.name == "proxy" and not foreign.heard), foreign.heard
 
 
 def addresses_are_learned(app):
@@ -324,6 +346,7 @@ def unknown_outcome(op, app):
         with app.net.cutting(place, word=word, times=1, then=lambda link: app.net.banned.add(link.session)) as cuts:
             reply = app.driver.ask(op, **fields)
         is_unknown(reply, cuts)
+        app.settle()
         equal(app.driver.call("TXN", "STATUS", reply["id"]), outcome)
         equal([app.driver.call("GET", key), app.direct("GET", key)], [value, value])
 
@@ -354,6 +377,21 @@ def closing_says_quit(app):
         wait_until("the proxy sees QUIT", lambda: cuts.ids)
 
 
+def scripts_survive_a_restart_of_all_nodes(apps):
+    """ioredis sends a script's text once for each socket, and never sees NOSCRIPT inside MULTI."""
+    cluster, keys = apps[0].cluster, {app: new_key() for app in apps}
+
+    def count(app):
+        source, options = f"return redis.call('incr', KEYS[1]) -- {keys[app]}", {"multi": True} if app.name == "ioredis" else {}
+        return app.driver.ask("script", source=source, keys=[keys[app]], args=[], **options)
+
+    for app in apps:
+        app.connect(nodes=[f"127.0.0.1:{port}" for port in cluster.ports])
+        equal(count(app), 1)
+    cluster.restart()
+    equal({app.name: [count(app), count(app)] for app in apps}, {app.name: [2, 3] for app in apps})
+
+
 def all_survive_a_killed_node(apps):
     """Without proxies. It comes last, since the node stays dead."""
     cluster, keys = apps[0].cluster, {app: new_key() for app in apps}
@@ -375,6 +413,8 @@ OTHERS = [
     a_certificate_of_another_authority_is_refused,
     one_node_without_a_password_is_enough,
     a_change_during_the_failover_is_a_conflict,
+    a_failover_alone_is_no_conflict,
+    a_url_names_several_nodes,
     a_pop_outlasts_a_cut_and_the_limit_for_silence,
     silent_nodes_are_left,
     a_foreign_cluster_gets_no_password,
@@ -391,6 +431,7 @@ CASES = {
     "cut_long_pipeline": partial(at_places, long_pipeline, AROUND_REPLY, False),
     "cut_header_and_error_line": partial(at_places, integer, [Place.INSIDE_HEADER, Place.ERROR_LINE], False),
     **{case.__name__: case for case in OTHERS},
+    **{f"giving_up_{case.__name__}": case for case in giving_up.CASES},
     **{f"unknown_outcome_of_{op}": partial(unknown_outcome, op) for op in ("call", "pipeline", "multi", "watch", "script")},
 }
 
@@ -398,7 +439,8 @@ CASES = {
 def cases_of(library, only):
     cases = CASES | {f"get_or_load_{case.__name__}": case for case in loading.CASES.get(library, [])}
     cases |= {f"run_transaction_{case.__name__}": case for case in transactions.CASES[library]}
-    return [(name, case) for name, case in cases.items() if only in name]
+    left_out = [a_url_names_several_nodes, *giving_up.OF_LIBRARIES] if library == "proxy" else []
+    return [(name, case) for name, case in cases.items() if only in f"{library}: {name}" and case not in left_out]
 
 
 def passes(name, test):
@@ -429,10 +471,12 @@ def run_all(programs, folder, only):
     with ThreadPoolExecutor(len(programs)) as threads, contextlib.ExitStack() as stack:
         cluster = stack.enter_context(contextlib.closing(Cluster(folder / "own", 3, "secret")))
         foreign = stack.enter_context(contextlib.closing(Cluster(folder / "foreign", 1)))
-        cluster.wait_ready()
-        foreign.wait_ready()
+        heir = stack.enter_context(contextlib.closing(Cluster(folder / "heir", 1, "secret")))
+        for one in (cluster, foreign, heir):
+            one.wait_ready()
+        heir.call("QUORATE", "BACKUP", "REPLACES", cluster.call("HELLO", "CLUSTER-ID").split()[0], "YES")
         cluster.call("ACL", "SETUSER", "shop", "on", ">of the shop", "~*", "&*", "+@all")
-        apps = [stack.enter_context(contextlib.closing(App(name, program, cluster, foreign))) for name, program in programs.items()]
+        apps = [stack.enter_context(contextlib.closing(App(name, program, cluster, foreign, heir))) for name, program in programs.items()]
         cases = {app: cases_of(app.name, only) for app in apps}
         for remaining in cases.values():
             stack.callback(remaining.clear)  # ends the threads after an interrupt
@@ -441,7 +485,7 @@ def run_all(programs, folder, only):
             return [passes(f"{app.name}: {name}", partial(run_case, app, case)) for name, case in cases[app]]
 
         results = [result for part in threads.map(run_cases, apps) for result in part]
-        for case in (transactions.run_transaction_survives_a_killed_node, all_survive_a_killed_node):
+        for case in (transactions.run_transaction_survives_a_killed_node, scripts_survive_a_restart_of_all_nodes, all_survive_a_killed_node):
             if only in case.__name__:
                 results.append(passes(case.__name__, partial(case, apps)))
         assert results, f"no case has {only!r} in its name"

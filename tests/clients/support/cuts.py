@@ -20,6 +20,7 @@ class Place(enum.Enum):
     INSIDE_REQUEST = enum.auto()
     AFTER_REQUEST = enum.auto()  # the step races with its copy
     LATE_REQUEST = enum.auto()  # the node gets the step when the cuts have ended, so after its copy
+    HELD_REQUEST = enum.auto()  # the same, but the connection stays open and silent
     BEFORE_REPLY = enum.auto()
     INSIDE_HEADER = enum.auto()
     INSIDE_REPLY = enum.auto()
@@ -95,14 +96,18 @@ class Link:
 
     async def requests(self):
         hello = await self.message()
-        assert hello == [b"HELLO", b"RESUMABLE"], f"the first message is {hello}"
-        if not self.proxy.is_silent:
+        assert hello[:2] == [b"HELLO", b"RESUMABLE"] and hello[2:3] in ([], [b"PROXY"]), f"the first message is {hello}"
+        if self.proxy.is_starting:
+            self.to_client.write(b"-CLUSTERDOWN no shard has a leader\r\n")
+        elif not self.proxy.is_silent:
             self.to_node.write(encode(hello))
         resume = await self.message()
+        if resume[0] == b"REPLACES":
+            self.to_node.write(encode(resume))
+            resume = await self.message()
+            raise AssertionError(f"{resume[0]} follows REPLACES")
         assert resume[0] == b"RESUME" and re.fullmatch(b"[0-9a-fA-F]{32}", resume[1]), f"the second message is {resume}"
         self.session, self.number = resume[1].decode(), int(resume[2])
-        if self.session in self.network.banned:
-            return
         self.to_node.write(encode(resume))
         while await self.pass_piece(*await self.message()):
             pass
@@ -111,16 +116,21 @@ class Link:
         """Returns whether the connection goes on."""
         assert len(piece) <= PIECE_MAX, f"a piece has {len(piece)} bytes"
         assert not self.is_open, f"{kind} while step {self.number} is open"
-        if self.is_cut:
+        if kind == b"ABANDON":
+            self.to_node.write(b"" if self.network.refuses_abandons else encode([kind, piece]))
+            self.is_open = True
+            return not self.network.refuses_abandons
+        if self.is_cut or (kind == b"STEP" and self.session in self.network.banned):
             return False
         self.sent += piece
         self.begins += has_word(piece, "BEGIN")
         self.is_open = kind == b"STEP"
         message = encode([kind, piece])
         place = self.cut_place(True, piece) if piece and self.is_open else None
-        if place is Place.LATE_REQUEST:
+        if place in (Place.LATE_REQUEST, Place.HELD_REQUEST):
             self.late = message
-            self.to_client.transport.abort()
+            if place is Place.LATE_REQUEST:
+                self.to_client.transport.abort()
             await asyncio.Future()  # `replies` ends the link
         self.to_node.write(message[: {Place.BEFORE_REQUEST: 0, Place.INSIDE_REQUEST: -2 - len(piece) // 2}.get(place)])
         return place is None
@@ -129,7 +139,7 @@ class Link:
         self.to_client.write(await self.from_node.readuntil())
         while True:
             line = await self.from_node.readuntil()
-            if line.startswith(b"-"):
+            if line.startswith((b"-", b"+OK")):
                 self.to_client.write(b"" if self.is_cut else line)
                 return
             kind, *numbers = line[1:].split()
@@ -144,6 +154,8 @@ class Link:
             else:
                 commands = self.sent[:consumed]
                 place = self.cut_place(False, commands) if size else None
+                if kind == b"END":
+                    self.network.ended.append(f"{self.session}-{self.number}")
                 if kind == b"DONE":
                     self.number, self.sent, self.is_open = self.number + 1, self.sent[consumed:], False
                     self.network.steps.append((commands, body[state:]))
@@ -173,7 +185,7 @@ class Proxy:
     def __init__(self, network, target, tls):
         self.network, self.target = network, target
         as_server, self.as_client = tls or (None, None)
-        self.is_down = self.is_silent = False
+        self.is_down = self.is_silent = self.is_starting = False
         self.heard = []  # the name of each message
         self.server = network.run(asyncio.start_server(self.serve, "127.0.0.1", 0, ssl=as_server))
         self.address = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
@@ -195,12 +207,28 @@ class Network:
 
     def __init__(self, cluster, tls=False):
         self.cuts, self.links, self.violations = None, [], []
-        self.banned = set()  # sessions that reach no node
+        self.banned = set()  # sessions whose steps reach no node
+        self.refuses_abandons = False
+        self.ended = []  # the steps that have got END
         self.steps = collections.deque(maxlen=100)  # the commands and the replies of the latest ones
         ports = cluster.tls_ports if tls else cluster.ports
         self.proxies = [Proxy(self, port, tls and cluster.contexts) for port in ports]
         self.addresses = [proxy.address for proxy in self.proxies]
         self.announced = {b"127.0.0.1:%d" % port: ours.encode() for own in (cluster.ports, ports) for port, ours in zip(own, self.addresses)}
+
+    def lead_to(self, cluster):
+        """From now on, all addresses lead to the only node of another cluster."""
+        self.announced[b"127.0.0.1:%d" % cluster.ports[0]] = self.addresses[0].encode()
+        for proxy in self.proxies:
+            proxy.target, proxy.heard = cluster.ports[0], []
+        self.cut_all()
+
+    def in_use(self):
+        """The proxy of the latest session."""
+        return next(link.proxy for link in reversed(self.links) if link.session)
+
+    def heard(self):
+        return [message for proxy in self.proxies for message in proxy.heard]
 
     def run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self.loop).result(60)

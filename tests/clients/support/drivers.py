@@ -1,7 +1,7 @@
 """Builds the packages of src/clients, and talks to their drivers: small applications whose sources are in tests/clients/drivers.
 
-`driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, where the library
-has them `cache` (a client-side one) and `prefix` (of keys), and for benchmarks
+`driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, `timeout_ms` (the
+library's own timeouts), `url` (in place of `nodes`, `user`, `password` and `db`), where the library has them `cache` (a client-side one) and `prefix` (of keys), and for benchmarks
 `plain` (the library alone, at the first node) or `sentinel` (the library alone, and the nodes are Sentinels).
 
 It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error": TEXT}; an unknown outcome adds "id".
@@ -10,7 +10,11 @@ It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error":
     call args                any command
     pipeline|multi commands  a list of replies, in which an error is {"error": TEXT}
     watch key                adds 1 by WATCH, GET, MULTI, SET and EXEC, again after a conflict; the new number
-    script source keys args  by the library's helper for scripts
+    script source keys args [multi]
+                             by the library's helper for scripts; only ioredis has `multi`, which sends it between MULTI and EXEC
+    begin args               sends a command in the background, on a connection of its own
+    abandon                  gives that command up, as an application does: by cancelling it, or by closing its connection
+    burst key count          so many concurrent calls of INCR, with the default pool; the errors, as a list of texts
     subscribe channel        subscribes in the background; `message` waits for the next text
     start key workers        each worker sends INCR KEY:INDEX in a loop; `stop` gives acknowledged, errors, wrong and first_error
     load key value commands workers ttl_ms lease_ms
@@ -31,7 +35,7 @@ import subprocess
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 # For each language, its libraries and their drivers.
 DRIVERS = {
-    "python": {"redis-py": "driver", "redis-py asyncio": "driver-asyncio"},
+    "python": {"redis-py": "driver", "redis-py asyncio": "driver-asyncio", "proxy": "driver-proxy"},
     "node": {"ioredis": "driver"},
     "go": {"go-redis": "driver"},
     "java": {"Jedis": "driver"},

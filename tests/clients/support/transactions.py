@@ -9,7 +9,7 @@ from support.drivers import REPLY_SECONDS
 from support.expect import equal
 from support.wait import wait_until
 
-SHORT_DEADLINE_MS = 200
+SHORT_DEADLINE_MS = 1000
 WORKERS, ROUNDS = 4, 10
 
 
@@ -200,6 +200,7 @@ def a_connection_lost_during_commit_is_an_unknown_outcome(app):
         with app.net.cutting(place, word="COMMIT", times=1, then=ban(app)) as cuts:
             reply = run(app, key, two_writes(key))
         assert isinstance(reply, dict) and [reply.get("id")] == cuts.ids, f"wanted an unknown outcome with the id {cuts.ids}, got {reply}"
+        app.settle()
         equal([app.driver.call("TXN", "STATUS", reply["id"]), written(app, key), calls(app, key)], [outcome, [value, value], 1])
         is_clean(app)
 
@@ -241,6 +242,7 @@ def javascript_reuses_and_frees_its_connections(app):
 
 def run_transaction_survives_a_killed_node(apps):
     """Without proxies. The functions hide their errors, so a write outside of the transaction would count twice."""
+    apps = [app for app in apps if CASES[app.name]]
     cluster, keys = apps[0].cluster, {app: uuid.uuid4().hex for app in apps}
     for app in apps:
         app.connect(nodes=[f"127.0.0.1:{cluster.ports[0]}"])
@@ -276,6 +278,7 @@ SHARED = [
 CASES = {
     "redis-py": [*SHARED, the_local_cache_is_not_used],
     "redis-py asyncio": SHARED,
+    "proxy": [],
     "ioredis": [*SHARED, the_prefix_of_keys_applies, javascript_reuses_and_frees_its_connections],
     "go-redis": [*SHARED, the_local_cache_is_not_used],
     "Jedis": [*SHARED, the_local_cache_is_not_used, the_prefix_of_keys_applies, a_jedis_pool_lends_the_connection],

@@ -82,6 +82,12 @@ class Cluster:
                 self.processes[at] = subprocess.Popen(self.processes[at].args, stdout=log, stderr=log)
             self.wait_ready()
 
+    def restart(self):
+        self.close()
+        with open(self.folder / "log", "ab") as log:
+            self.processes = [subprocess.Popen(process.args, stdout=log, stderr=log) for process in self.processes]
+        self.wait_ready()
+
     def close(self):
         for process in self.processes:
             process.kill()

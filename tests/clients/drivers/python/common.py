@@ -2,6 +2,7 @@
 
 import importlib.util
 import json
+import re
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass
@@ -40,6 +41,8 @@ def connect(config: dict[str, Any], resumable: Any, plain: Any) -> Any:
 def describe(error: Exception) -> dict[str, str]:
     if isinstance(error, quorate.UnknownOutcomeError):
         return {"error": str(error), "id": error.id}
+    if from_proxy := re.search(r"UNKNOWN (\w{32}-\d+)", str(error)):
+        return {"error": str(error), "id": from_proxy[1]}
     code = getattr(error, "status_code", None) or ""  # redis-py cuts some codes off
     return {"error": str(error) if str(error).startswith(code) else f"{code} {error}"}
 

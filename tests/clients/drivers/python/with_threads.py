@@ -159,15 +159,15 @@ class Driver:
         return total(self.tallies)
 
 
-def main() -> None:
-    driver = Driver(json.loads(sys.argv[1]))
+def main(kind: type[Driver]) -> None:
+    driver = kind(json.loads(sys.argv[1]))
     for line in sys.stdin:
         request = json.loads(line)
         operation = request.pop("op")
         try:
             if operation == "open":
                 driver.close()
-                driver = Driver(request["config"])
+                driver = kind(request["config"])
                 answer({"ok": "OK"})
             else:
                 answer({"ok": getattr(driver, operation)(**request)})
@@ -177,4 +177,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    main(Driver)
