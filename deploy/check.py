@@ -72,6 +72,14 @@ def check_compose(binary):
         check_settings(binary, variables)
 
 
+def check_sidecar(binary: pathlib.Path) -> None:
+    deployment = yaml.safe_load((HERE / "kubernetes/sidecar.yaml").read_text())
+    for release in RELEASES:
+        kubernetes_validate.validate(deployment, release, strict=True)
+    [proxy] = deployment["spec"]["template"]["spec"]["initContainers"]
+    subprocess.run([binary, *proxy["args"], "--help"], stdout=subprocess.DEVNULL, check=True)  # fails for an unknown option
+
+
 def main():
     binary = pathlib.Path(sys.argv[1]).resolve()
     for values in VARIANTS:
@@ -80,6 +88,7 @@ def main():
         refused = helm("template", "cache", "--set", wrong)
         assert refused.returncode != 0 and expected in refused.stderr, refused
     check_compose(binary)
+    check_sidecar(binary)
     print(f"the chart is valid in Kubernetes {' and '.join(RELEASES)}, and the server accepts the settings of all containers")
 
 

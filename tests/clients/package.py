@@ -12,6 +12,7 @@ import os
 import pathlib
 import re
 import shutil
+import socket
 import string
 import subprocess
 import sys
@@ -19,6 +20,7 @@ import tempfile
 import tomllib
 
 from support.nodes import Nodes
+from support.ports import free_port
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
 CARGO = tomllib.loads((ROOT / "Cargo.toml").read_text())
@@ -120,6 +122,30 @@ def take_backup(system: System, folder: pathlib.Path) -> pathlib.Path:
     return manifest
 
 
+def run_proxy(system: System, folder: pathlib.Path) -> None:
+    """Runs the command of the proxy's service, which needs no node to start."""
+    unit = system.path("usr/lib/systemd/system/quorate-proxy.service").read_text()
+    [file], [line] = (re.findall(rf"(?m)^{key}=/(.*)", unit) for key in ("EnvironmentFile", "ExecStart"))
+    variables = dict(re.findall(r"(?m)^(\w+)=(.*)", system.path(file).read_text()))
+    variables |= {"QUORATE_PROXY_LISTEN": str(folder / "redis.sock"), "NOTIFY_SOCKET": str(folder / "notify")}
+
+    def command() -> list[str]:
+        program, *words = string.Template(line).substitute(variables).split()
+        return [str(system.path(program)), *words]
+
+    assert subprocess.run(command(), env=variables, capture_output=True, check=False).returncode == 2, "it has no nodes yet"
+    variables["PROXY_NODES"] = f"127.0.0.1:{free_port()}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(variables["NOTIFY_SOCKET"])
+        manager.settimeout(60)
+        with subprocess.Popen(command(), env=variables, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as proxy:
+            try:
+                assert manager.recv(100) == b"READY=1" and (folder / "redis.sock").is_socket()
+            finally:
+                proxy.terminate()
+    assert proxy.returncode == 0
+
+
 def check(package, folder):
     system = System(folder)
     system.dpkg("--install", package)
@@ -136,6 +162,7 @@ def check(package, folder):
     assert not system.is_there("etc/systemd") and not list(system.path("etc/quorate").glob("*.toml"))
 
     manifest = take_backup(system, folder)
+    run_proxy(system, folder)
 
     # What an operator and the node have written.
     settings = system.path("etc/quorate/quorate.env")
