@@ -14,7 +14,7 @@ import org.redisson.config.Config;
 /** The parts of drill.py by Redisson. With the argument `locks`, each job takes one lock. With `queue`, it passes through a queue. */
 final class RedissonJobs {
     private static final int THREADS = 4;
-    private static final int HOLD_MS = 2;
+    private static final int HOLD_MS = 10;
     private static final AtomicInteger HOLDERS = new AtomicInteger();
 
     private interface Work {
@@ -51,24 +51,27 @@ final class RedissonJobs {
         }
     }
 
-    private static void underLock(RLock lock, String job) throws InterruptedException {
+    private static void underLock(RedissonClient client, String job) throws InterruptedException {
+        var lock = client.getLock("lock");
         lock.lock();
         if (HOLDERS.incrementAndGet() > 1) {
             say("shared", job);
         }
-        Thread.sleep(HOLD_MS);
-        say("ran", job);
-        HOLDERS.decrementAndGet();
         try {
-            lock.unlock();
-            say("sent", job);
+            // A write makes this last long enough for another thread to get the lock, also during a failover.
+            client.getAtomicLong("count").incrementAndGet();
+            Thread.sleep(HOLD_MS);
+            say("ran", job);
         } finally {
+            HOLDERS.decrementAndGet();
             release(lock, job);
         }
+        say("sent", job);
     }
 
-    /** Frees a lock that has outlived `unlock()`, which would otherwise stop the other threads for good. */
+    /** Also frees a lock that outlives `unlock()`, which would otherwise stop the other threads for good. */
     private static void release(RLock lock, String job) {
+        lock.unlock();
         if (lock.isHeldByCurrentThread()) {
             say("held", job);
             do {
@@ -96,7 +99,7 @@ final class RedissonJobs {
         var client = connect(Settings.parse(System.getenv("DRILL")));
         var jobs = new LinkedBlockingQueue<String>();
         if (args[0].equals("locks")) {
-            repeat(THREADS, () -> underLock(client.getLock("lock"), jobs.take()));
+            repeat(THREADS, () -> underLock(client, jobs.take()));
         } else {
             throughQueue(client.getBlockingQueue("queue", StringCodec.INSTANCE), jobs);
         }
