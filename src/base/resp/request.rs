@@ -191,9 +191,15 @@ fn inline(buffer: &mut BytesMut) -> Result<Option<Vec<Bytes>>, ProtocolError> {
     }
     let line = buffer.split_to(end + 1);
     match split(line[..end].strip_suffix(b"\r").unwrap_or(&line[..end])) {
+        // As in Redis. Otherwise a web page could have a browser send commands in the body of a request.
+        Some(args) if args.first().is_some_and(|word| is_http(word)) => fail("this is no HTTP server"),
         Some(args) => Ok(Some(args)),
         None => fail("unbalanced quotes in request"),
     }
+}
+
+fn is_http(word: &[u8]) -> bool {
+    word.eq_ignore_ascii_case(b"post") || word.eq_ignore_ascii_case(b"host:")
 }
 
 fn split(line: &[u8]) -> Option<Vec<Bytes>> {
@@ -265,6 +271,13 @@ mod tests {
             }
         }
         Ok(found)
+    }
+
+    #[test]
+    fn the_body_of_an_http_request_is_never_reached() {
+        for head in ["POST / HTTP/1.1", "PUT / HTTP/1.1\r\nhost: localhost"] {
+            assert!(all(format!("{head}\r\n\r\nFLUSHALL\r\n").as_bytes(), 7).is_err());
+        }
     }
 
     #[test]
