@@ -164,12 +164,10 @@ impl Node {
         self.node_state().leader_watch.leader(group, self.router())
     }
 
-    /// The groups that have had no leader for longer than a request waits.
+    /// The groups that have had no leader for longer than a request waits, while most others had one.
     #[must_use]
     pub fn groups_out_of_service(&self) -> Vec<GroupId> {
-        let (watch, mut groups) = (&self.node_state().leader_watch, self.all_groups());
-        groups.retain(|&group| watch.unconfirmed_for(group) > self.request_timeout());
-        groups
+        self.node_state().leader_watch.lost_for(self.request_timeout())
     }
 
     /// How many milliseconds this node's clock is ahead of the others (negative: behind). `None` if it is right

@@ -32,7 +32,7 @@ const GAVE_UP_SENDING: Duration = Duration::from_millis(200);
 const GAVE_UP_UNANSWERED: Duration = Duration::from_millis(500);
 /// The writes of a client that has hung up at once are abandoned if this node stands still for this long, or if a request waits so
 /// long while a node is missing. In a healthy cluster it only waits for its turn.
-const STALLED: Duration = Duration::from_secs(1);
+pub(crate) const STALLED: Duration = Duration::from_secs(1);
 
 /// The end of the stream comes after all that the client has sent, so that has to be read. It is read in parts of this size.
 const PART_BYTES: usize = 64 << 10;
@@ -78,8 +78,8 @@ impl HangUp {
         if let Some(stall) = self.node.recent_stall(now) {
             Box::pin(self.node.cluster_users().await_users_after_stall()).await;
             // The requests may have waited in the socket for as long as the node stood still.
-            if stall >= STALLED && self.has_ended(stream, buffer) {
-                self.caller.abandon();
+            if stall >= STALLED {
+                self.abandon_if_ended(stream, buffer);
             }
         }
         if let Some(done) = self.if_quick(&mut work, now + LOOK).await {
@@ -90,6 +90,12 @@ impl HangUp {
             biased;
             never = Box::pin(self.abandon_when_given_up(stream, buffer)) => match never {},
             done = work => done,
+        }
+    }
+
+    pub(crate) fn abandon_if_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut) {
+        if self.has_ended(stream, buffer) {
+            self.caller.abandon();
         }
     }
 

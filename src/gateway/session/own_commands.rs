@@ -163,6 +163,9 @@ pub(super) async fn debug(session: &mut Session, call: Call<'_>) -> Reply {
 
 /// `SYNC`, `PSYNC` and `REPLCONF`.
 pub(super) async fn replicate(session: &mut Session, call: Call<'_>) -> Reply {
+    if session.is_framed && call.name != "replconf" {
+        return Reply::err("ERR the data can't be copied through a proxy or a package: connect to a node");
+    }
     let replica = &mut session.state.replica;
     replica
         .replicate(&session.node, call.name, call.args, &mut session.replies)

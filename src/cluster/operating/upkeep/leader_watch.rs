@@ -60,7 +60,8 @@ struct Inner {
     clocks: Clocks,
     health: Health,
     loads: Loads,
-    began: Instant,
+    /// Since when each group has had no leader while most others had one. Without those, this node itself may be cut off.
+    lost_alone: Mutex<BTreeMap<GroupId, Instant>>,
     confirmed: Mutex<BTreeMap<GroupId, Confirmation>>,
     /// Where the logs of the groups led here ended when that was last confirmed.
     ends: Mutex<BTreeMap<GroupId, (LogEnd, Instant)>>,
@@ -83,7 +84,7 @@ impl LeaderWatch {
             clocks,
             health,
             loads: Loads::default(),
-            began: Instant::now(),
+            lost_alone: Mutex::default(),
             confirmed: Mutex::default(),
             ends: Mutex::default(),
             agreed: Agreed::default(),
@@ -208,11 +209,19 @@ impl LeaderWatch {
         Some(lately?).filter(leads).or_else(successor)
     }
 
-    /// The time since this node has last heard that a quorum has confirmed a leader of the group.
-    pub(crate) fn unconfirmed_for(&self, group: GroupId) -> Duration {
-        let confirmed = self.inner.confirmed.lock();
-        let last = confirmed.get(&group).map_or(self.inner.began, |entry| entry.at);
-        last.elapsed()
+    /// The groups that have had no leader for so long, while most others had one.
+    pub(crate) fn lost_for(&self, time: Duration) -> Vec<GroupId> {
+        let lost = self.inner.lost_alone.lock();
+        lost.iter()
+            .filter(|(_, since)| since.elapsed() > time)
+            .map(|(&group, _)| group)
+            .collect()
+    }
+
+    fn note_lost(&self, lost: &BTreeSet<GroupId>, all: usize) {
+        let mut alone = self.inner.lost_alone.lock();
+        let since = |&group| (group, alone.get(&group).copied().unwrap_or_else(Instant::now));
+        *alone = lost.iter().filter(|_| 2 * lost.len() <= all).map(since).collect();
     }
 
     /// Asks the other nodes, and logs changes, until the runtime ends.
@@ -227,11 +236,14 @@ impl LeaderWatch {
                 due = Instant::now() + EVERY;
                 self.ask(&router).await;
             }
-            let lost = router
-                .all_groups()
-                .into_iter()
-                .filter(|&group| self.leader(group, &router).is_none());
-            if let Some(event) = outage.look(&lost.collect(), Instant::now()) {
+            let all = router.all_groups();
+            let lost = all
+                .iter()
+                .copied()
+                .filter(|&group| self.leader(group, &router).is_none())
+                .collect();
+            self.note_lost(&lost, all.len());
+            if let Some(event) = outage.look(&lost, Instant::now()) {
                 event.log(&router.missing());
             }
             tokio::select! {

@@ -12,6 +12,8 @@
 
 use std::io;
 
+use bytes::Bytes;
+
 use super::cut::Kind;
 use super::run::{ABORTS_MAX, gone};
 use super::{Ending, Steps};
@@ -86,7 +88,12 @@ impl Session {
 
     /// Returns whether the step has committed, and may have popped elements that its client was waiting for.
     async fn settle(&mut self, steps: &mut Steps) -> Result<bool, Ending> {
-        let (kind, count) = steps.cut()?;
+        // No node may ever have room for so large a step, and all later writes of its client are waiting. It is no pop, since those are small.
+        let (kind, count) = if steps.unconsumed.has_overflowed {
+            (Kind::Once, 0)
+        } else {
+            steps.cut()?
+        };
         if kind == Kind::Repeatable
             || self.state.login.is_stranger
             || mutant::is(Mutant::AbandonedStepUnsettled)
@@ -101,13 +108,13 @@ impl Session {
         let has_committed = steps
             .attend(&self.node, rule_out(&self.node, steps.recorded_id))
             .await;
-        let is_pop = |request: &Vec<bytes::Bytes>| {
-            let spec = commands::find(&request[0]);
-            spec.is_some_and(|spec| spec.name.contains("pop"))
-        };
-        let pops = steps.unconsumed.requests()[steps.state.queued..][..count]
+        if !has_committed.map_err(|_| gone())?? || kind != Kind::Burst || steps.state.muted != 0 {
+            return Ok(false);
+        }
+        let is_pop =
+            |request: &Vec<Bytes>| commands::find(&request[0]).is_some_and(|spec| spec.name.contains("pop"));
+        Ok(steps.unconsumed.requests()[steps.state.queued..][..count]
             .iter()
-            .any(is_pop);
-        Ok(has_committed.map_err(|_| gone())?? && kind == Kind::Burst && pops && steps.state.muted == 0)
+            .any(is_pop))
     }
 }

@@ -29,7 +29,7 @@ use std::collections::VecDeque;
 use std::io;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::scripts::Missed;
 pub(super) use self::state::Setters;
@@ -39,7 +39,7 @@ use super::input::Input;
 use super::numbered::clients_number;
 use super::requests::Session;
 use super::waiting::Waiter;
-use crate::connections::hang_up::HangUp;
+use crate::connections::hang_up::{HangUp, STALLED};
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::{OpenSession, map};
 use quorate_host::Stream;
@@ -129,6 +129,11 @@ impl Session {
         let mut steps = Steps::new(stream, input, hang_up);
         let (mut messages, mut has_resumed) = (VecDeque::new(), false);
         while let Some(message) = self.next_message(&mut steps, &mut messages).await? {
+            if message.first().is_some_and(|name| name == "STEP") && self.closes_only_to_give_up() {
+                steps
+                    .hang_up
+                    .abandon_if_ended(&mut steps.stream, &mut steps.input.buffer);
+            }
             let taken = match (&message[..], std::mem::replace(&mut has_resumed, true)) {
                 ([name, session, number, state], false) if name == "RESUME" => {
                     self.take_over(&mut steps, [session, number, number], state).await
@@ -159,6 +164,16 @@ impl Session {
         }
         self.replies.out.forget();
         self.replies.out.end(&mut steps.stream).await
+    }
+
+    /// Whether a step is unwanted if the end of the stream has come with it. A proxy never sends a write and closes. A package may, but not
+    /// while this node stands still. That is judged on arrival, since a step may wait for its number until the stall is forgotten.
+    fn closes_only_to_give_up(&self) -> bool {
+        self.client.proxy().is_some()
+            || self
+                .node
+                .recent_stall(Instant::now())
+                .is_some_and(|stall| stall >= STALLED)
     }
 
     /// Sends messages and invalidations until the client's next message is there. It is empty if it is malformed.
@@ -206,7 +221,7 @@ impl Session {
             ));
         };
         for request in &state.setters {
-            if let Reply::Error(why) = self.reply_to(request, tokio::time::Instant::now()).await {
+            if let Reply::Error(why) = self.reply_to(request, Instant::now()).await {
                 return Err(match self.order.error {
                     Some(_) => Ending::Elsewhere(why),
                     None => Ending::Fail(format!("the connection can't be restored: {why}")),
@@ -221,14 +236,14 @@ impl Session {
     }
 
     fn take_bytes(&mut self, steps: &mut Steps, bytes: &[u8]) -> Result<(), Ending> {
-        let added = steps.unconsumed.add(bytes, &self.shared.large);
+        steps.unconsumed.add(bytes, &self.shared.large);
         // A stranger's login may be followed by one piece of other requests.
         if self.overreaches(steps.unconsumed.bytes() - bytes.len()) {
             return Err(Ending::Fail(
                 "NOAUTH log in before you send large requests".into(),
             ));
         }
-        added.map_err(Ending::Elsewhere)
+        Ok(())
     }
 
     /// Turns the output of a step into frames. Returns whether the connection goes on.

@@ -49,6 +49,10 @@ fn named_client(request: &[Bytes]) -> Option<u64> {
 impl Steps {
     /// The kind of the open step, and how many requests it takes behind those that are answered already.
     pub(super) fn cut(&mut self) -> Result<(Kind, usize), Ending> {
+        if self.unconsumed.has_overflowed {
+            let why = "TRYAGAIN the large requests of this node's clients take too much memory";
+            return Err(Ending::Elsewhere(why.into()));
+        }
         let rest = self.unconsumed.requests().get(self.state.queued..);
         let rest = rest.ok_or_else(|| Ending::Fail("the step lacks bytes that were not consumed".into()))?;
         Ok(cut(rest, &self.state))

@@ -24,17 +24,27 @@ pub(super) struct Unconsumed {
     room: Option<Room>,
     /// The error of a malformed request behind the others.
     pub malformed: Option<String>,
+    /// Whether the node's clients keep too much together. The requests are dropped then, so the step can only be abandoned.
+    pub has_overflowed: bool,
 }
 
 impl Unconsumed {
-    /// Fails if the node's clients keep too much together.
-    pub(super) fn add(&mut self, bytes: &[u8], large: &Large) -> Result<(), String> {
+    pub(super) fn add(&mut self, bytes: &[u8], large: &Large) {
         self.end += bytes.len();
+        if self.has_overflowed {
+            return;
+        }
         self.buffer.extend_from_slice(bytes);
         while self.malformed.is_none() {
             let memory = self.bytes() + self.words * WORD_BYTES;
             if large.fit(&mut self.room, memory).is_err() {
-                return Err("TRYAGAIN the large requests of this node's clients take too much memory".into());
+                *self = Unconsumed {
+                    start: self.start,
+                    end: self.end,
+                    has_overflowed: true,
+                    ..Unconsumed::default()
+                };
+                return;
             }
             match self.reader.next(&mut self.buffer) {
                 Ok(Some(request)) => {
@@ -42,12 +52,11 @@ impl Unconsumed {
                     self.requests.push_back(request);
                     self.ends.push_back(self.end - self.buffer.len());
                 }
-                Ok(None) => return Ok(()),
+                Ok(None) => return,
                 Err(error) => self.malformed = Some(error.to_string()),
             }
         }
         self.buffer.clear();
-        Ok(())
     }
 
     pub(super) fn bytes(&self) -> usize {
