@@ -21,7 +21,7 @@ spec:
           args:
             - proxy
             - --addr=quorate-1.quorate-nodes:7001,quorate-2.quorate-nodes:7001,quorate-3.quorate-nodes:7001
-            - --listen=127.0.0.1:6379
+            - --listen=6379
             - --metrics=0.0.0.0:9121
             - --max-buffers=128mb
           ports:

@@ -1,12 +1,10 @@
 //! The options that say where the nodes are, and whether to reach them by TLS.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use clap::Args;
 use quorate::config::{ConfigFile, Way};
-use quorate::host::tls::{Connector, TlsFiles};
-use quorate::host::{Network, Tcp};
+use quorate::host::tls::{FileError, TlsFiles};
 
 /// The first nodes of `quorate dev` and `quorate init`.
 const DEFAULT: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
@@ -65,16 +63,20 @@ fn parse(address: &str) -> Result<(bool, Option<&str>, &str), String> {
     Ok((is_by_tls, user, host.trim_end_matches('/')))
 }
 
+pub fn explain(error: &FileError) -> String {
+    format!("{error}. Pass the CA certificate with --cacert")
+}
+
 impl AddressOptions {
     pub fn has_certificate(&self) -> bool {
         self.tls.cert.is_some()
     }
 
-    /// The way to the nodes, the user in an address, and the settings for TLS.
+    /// The way to the nodes, the user in an address, and the files for TLS.
     ///
     /// # Errors
     /// Text for the user: the config file or an option is wrong.
-    pub fn way(&self) -> Result<(Way, Option<&str>, Option<Connector>), String> {
+    pub fn way(&self) -> Result<(Way, Option<&str>, Option<TlsFiles>), String> {
         let TlsOptions {
             tls,
             cacert,
@@ -96,16 +98,14 @@ impl AddressOptions {
             authority: cacert.clone().or(way.authority.clone()),
             certificate: cert.clone().zip(key.clone()),
         };
-        let connector = by_tls.then(|| Connector::new(&files)).transpose();
-        let connector = connector.map_err(|e| format!("{e}. Pass the CA certificate with --cacert"))?;
-        Ok((way, user, connector))
+        Ok((way, user, by_tls.then_some(files)))
     }
 
-    /// The addresses and the network, for a command whose own clients log in.
+    /// The addresses and the files for TLS, for a command whose own clients log in.
     ///
     /// # Errors
     /// As [`AddressOptions::way`].
-    pub fn without_login(&self) -> Result<(Vec<String>, Arc<dyn Network>), String> {
+    pub fn without_login(&self) -> Result<(Vec<String>, Option<TlsFiles>), String> {
         if self.addr.iter().any(|address| address.contains('@')) {
             return Err(
                 "--addr: leave out the user and the password, since each application logs in by itself"
@@ -124,11 +124,7 @@ impl AddressOptions {
                 "--addr: {wrong:?} is no address of a node: write HOST:PORT"
             ));
         }
-        let network: Arc<dyn Network> = match tls {
-            Some(tls) => Arc::new(tls),
-            None => Arc::new(Tcp),
-        };
-        Ok((way.addresses, network))
+        Ok((way.addresses, tls))
     }
 
     /// The way to the nodes in --addr, or to the default ones, and the user in an address.

@@ -19,7 +19,7 @@ use redis_protocol::resp3::decode::complete;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::addresses::AddressOptions;
+use super::addresses::{AddressOptions, explain};
 use super::out;
 use super::user::UserOptions;
 
@@ -78,6 +78,11 @@ impl NodeOptions {
 
     fn find(&self) -> Result<Nodes, String> {
         let (way, user, tls) = self.addresses.way()?;
+        let tls = tls
+            .as_ref()
+            .map(Connector::new)
+            .transpose()
+            .map_err(|e| explain(&e))?;
         // A certificate names the user already.
         let in_config = way
             .password

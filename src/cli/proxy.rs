@@ -1,14 +1,17 @@
 //! `quorate proxy`: gives the plain Redis clients on this machine connections that outlive their node.
 
 use std::process::ExitCode;
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
+use quorate::host::tls::RenewedConnector;
+use quorate::host::{Network, Tcp, keep_fresh, system_clock};
 use quorate_proxy::{Endpoint, Options, Proxy};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
-use super::addresses::AddressOptions;
+use super::addresses::{AddressOptions, explain};
 use super::manager::Manager;
 use super::out;
 
@@ -19,7 +22,7 @@ pub struct ProxyOptions {
     #[arg(
         long,
         env = "QUORATE_PROXY_LISTEN",
-        default_value = "127.0.0.1:6379",
+        default_value = "6379",
         value_delimiter = ',',
         value_name = "ADDRESS"
     )]
@@ -55,10 +58,17 @@ pub fn run(options: &ProxyOptions) -> ExitCode {
 }
 
 fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
-    let (nodes, network) = options.nodes.without_login().map_err(|why| {
+    let wrong = |why: String| {
         out::error(why);
         ExitCode::from(2)
-    })?;
+    };
+    let (nodes, files) = options.nodes.without_login().map_err(wrong)?;
+    let tls = files.map(RenewedConnector::new).transpose();
+    let tls = tls.map_err(|e| wrong(explain(&e)))?.map(Arc::new);
+    let network: Arc<dyn Network> = match &tls {
+        Some(tls) => tls.clone(),
+        None => Arc::new(Tcp),
+    };
     let options = Options {
         listen: options.listen.clone(),
         metrics: options.metrics.clone(),
@@ -70,6 +80,9 @@ fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
     };
     super::ignore_hangups()?;
     let runtime = super::runtime()?;
+    if let Some(tls) = tls {
+        runtime.spawn(keep_fresh(tls, system_clock()));
+    }
     let served = runtime.block_on(serve(options));
     // Doesn't wait for a DNS lookup that hangs.
     runtime.shutdown_background();

@@ -30,6 +30,8 @@ pub(crate) struct Application {
     /// It sends no more, but may still read.
     pub has_ended: bool,
     is_deaf: bool,
+    /// Whether it was kept from sending, so that its silence means nothing.
+    is_held_up: bool,
 }
 
 impl Application {
@@ -43,6 +45,7 @@ impl Application {
             served_at: now,
             has_ended: false,
             is_deaf: false,
+            is_held_up: false,
         }
     }
 
@@ -69,6 +72,9 @@ impl Application {
     /// Reads once, if there is room. Returns whether anything has happened.
     pub(crate) fn receive(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
         let has_room = self.queued.len() < PIECE_BYTES || self.reads_ahead_at().is_some_and(|at| at <= now);
+        if std::mem::replace(&mut self.is_held_up, !has_room) {
+            self.heard_at = now;
+        }
         if self.has_ended || !has_room {
             return false;
         }

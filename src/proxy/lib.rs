@@ -74,7 +74,8 @@ struct Shared {
 /// A proxy that has its ports.
 pub struct Proxy {
     shared: Arc<Shared>,
-    listeners: Vec<Listener>,
+    /// Those of each endpoint.
+    listeners: Vec<Vec<Listener>>,
     metrics: Option<TcpListener>,
 }
 
@@ -99,11 +100,6 @@ impl Proxy {
         }
         quorate_host::files::raise_limit();
         let fit = (quorate_host::files::limit().saturating_sub(SPARE_FILES) / 2).max(1);
-        if fit < options.connections_max {
-            tracing::warn!(
-                "the limit of open files allows only {fit} connections: raise it with `ulimit -n` or LimitNOFILE"
-            );
-        }
         let shared = Arc::new(Shared {
             nodes: Nodes::new(options.network, &options.nodes),
             unsettled: Unsettled::default(),
@@ -123,7 +119,9 @@ impl Proxy {
 
     /// Where applications can connect, with the ports that the system has chosen for port 0.
     pub fn endpoints(&self) -> impl Iterator<Item = &Endpoint> {
-        self.listeners.iter().map(Listener::endpoint)
+        self.listeners
+            .iter()
+            .filter_map(|all| all.first().map(Listener::endpoint))
     }
 
     pub fn metrics_address(&self) -> Option<io::Result<SocketAddr>> {
@@ -133,7 +131,7 @@ impl Proxy {
     /// Serves until `stop` returns, and then until the connections have their replies.
     pub async fn serve(self, stop: impl Future<Output = ()>) {
         let (shared, mut accepting, mut others) = (self.shared, JoinSet::new(), JoinSet::new());
-        for listener in self.listeners {
+        for listener in self.listeners.into_iter().flatten() {
             accepting.spawn(listener.serve(Arc::clone(&shared)));
         }
         if let Some(listener) = self.metrics {

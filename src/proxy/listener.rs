@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
@@ -24,6 +24,8 @@ const KEEPALIVE: Duration = Duration::from_secs(300);
 /// Where the proxy listens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Endpoint {
+    /// A port on IPv4's loopback, and on IPv6's if there is one: `localhost` may mean either.
+    Loopback(u16),
     Tcp(SocketAddr),
     Unix(PathBuf),
 }
@@ -33,8 +35,8 @@ impl FromStr for Endpoint {
 
     fn from_str(text: &str) -> Result<Endpoint, String> {
         let forms = "write PORT, HOST:PORT, or the path of a Unix socket with a slash in it";
-        if let Ok(port) = text.parse() {
-            return Ok(Endpoint::Tcp((Ipv4Addr::LOCALHOST, port).into()));
+        if let Ok(port) = text.strip_prefix("localhost:").unwrap_or(text).parse() {
+            return Ok(Endpoint::Loopback(port));
         }
         if text.contains('/') && !text.contains("://") {
             return Ok(Endpoint::Unix(text.into()));
@@ -50,6 +52,7 @@ impl FromStr for Endpoint {
 impl fmt::Display for Endpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Endpoint::Loopback(port) => write!(f, "{}:{port}", Ipv4Addr::LOCALHOST),
             Endpoint::Tcp(address) => address.fmt(f),
             Endpoint::Unix(path) => path.display().fmt(f),
         }
@@ -57,11 +60,22 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
+    fn address(&self) -> Option<SocketAddr> {
+        match self {
+            Endpoint::Loopback(port) => Some((Ipv4Addr::LOCALHOST, *port).into()),
+            Endpoint::Tcp(address) => Some(*address),
+            Endpoint::Unix(_) => None,
+        }
+    }
+
     /// A proxy that took itself for a node would open connections without end.
     pub(crate) async fn refuse_loop(&self, nodes: &[String]) -> Result<(), String> {
-        let Endpoint::Tcp(own) = self else { return Ok(()) };
+        let Some(own) = self.address() else { return Ok(()) };
+        let has_loopback = own.ip().is_unspecified() || matches!(self, Endpoint::Loopback(_));
         let is_own = |found: SocketAddr| {
-            found.ip() == own.ip() || own.ip().is_unspecified() && found.ip().is_loopback()
+            found.ip() == own.ip()
+                || has_loopback
+                    && [Ipv4Addr::LOCALHOST.into(), IpAddr::from(Ipv6Addr::LOCALHOST)].contains(&found.ip())
         };
         for node in nodes
             .iter()
@@ -100,25 +114,36 @@ async fn is_stale(path: &Path) -> bool {
 }
 
 impl Listener {
-    pub(crate) async fn bind(endpoint: &Endpoint) -> io::Result<Listener> {
-        let (socket, endpoint) = match endpoint {
-            Endpoint::Tcp(address) => {
-                let listener = listen(*address)?;
-                let bound = listener.local_addr()?;
-                if !bound.ip().is_loopback() {
-                    tracing::warn!(
-                        "other machines can reach {bound}. It has no TLS, and the nodes see all its clients as this machine"
-                    );
-                }
-                (Socket::Tcp(listener), Endpoint::Tcp(bound))
+    /// The first one has the port that the system has chosen.
+    pub(crate) async fn bind(endpoint: &Endpoint) -> io::Result<Vec<Listener>> {
+        match endpoint {
+            Endpoint::Loopback(port) => {
+                let first = Listener::at((Ipv4Addr::LOCALHOST, *port).into())?;
+                let port = first.endpoint.address().map_or(*port, |bound| bound.port());
+                let second = Listener::at((Ipv6Addr::LOCALHOST, port).into());
+                let second = second.inspect_err(|e| tracing::debug!("not listening at [::1]:{port}: {e}"));
+                Ok(std::iter::once(first).chain(second).collect())
             }
+            Endpoint::Tcp(address) => Ok(vec![Listener::at(*address)?]),
             Endpoint::Unix(path) => {
                 if is_stale(path).await {
                     std::fs::remove_file(path)?;
                 }
-                (Socket::Unix(UnixListener::bind(path)?), endpoint.clone())
+                let (socket, endpoint) = (Socket::Unix(UnixListener::bind(path)?), endpoint.clone());
+                Ok(vec![Listener { socket, endpoint }])
             }
-        };
+        }
+    }
+
+    fn at(address: SocketAddr) -> io::Result<Listener> {
+        let listener = listen(address)?;
+        let bound = listener.local_addr()?;
+        if !bound.ip().is_loopback() {
+            tracing::warn!(
+                "other machines can reach {bound}. It has no TLS, and the nodes see all its clients as this machine"
+            );
+        }
+        let (socket, endpoint) = (Socket::Tcp(listener), Endpoint::Tcp(bound));
         Ok(Listener { socket, endpoint })
     }
 
@@ -148,6 +173,12 @@ impl Listener {
             match self.accept().await {
                 Ok((mut socket, _)) if shared.tasks.len() >= shared.connections_max => {
                     shared.metrics.rejected.add(1);
+                    if shared.metrics.rejected.get().is_power_of_two() {
+                        tracing::warn!(
+                            "refusing connections beyond {}: raise --max-connections, and the limit of open files to twice that",
+                            shared.connections_max
+                        );
+                    }
                     // A new socket has room for this, and its client may have gone.
                     let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
                 }

@@ -55,11 +55,20 @@ pub(crate) fn may_write(parts: &[&[u8]]) -> bool {
         || Requests::of(parts).any(|request| writes(&request))
 }
 
+fn first_ones(sent: &[u8], queued: &[u8]) -> Requests {
+    let sent = &sent[..sent.len().min(LOOKED_AT_BYTES)];
+    Requests::of(&[sent, &queued[..queued.len().min(LOOKED_AT_BYTES - sent.len())]])
+}
+
+/// Whether `CLIENT REPLY OFF` is among the first requests.
+pub(crate) fn mutes(sent: &[u8], queued: &[u8]) -> bool {
+    first_ones(sent, queued)
+        .any(|request| request.len() == 3 && request.join(&b' ').eq_ignore_ascii_case(b"client reply off"))
+}
+
 /// The command of the first request, if it is one that may block.
 pub(crate) fn first_blocking(sent: &[u8], queued: &[u8]) -> Option<&'static Spec> {
-    let sent = &sent[..sent.len().min(LOOKED_AT_BYTES)];
-    let queued = &queued[..queued.len().min(LOOKED_AT_BYTES - sent.len())];
-    let first = Requests::of(&[sent, queued]).next();
+    let first = first_ones(sent, queued).next();
     let spec = first.and_then(|request| commands::find(&request[0]));
     spec.filter(|spec| spec.waiting().is_some())
 }

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use crate::Shared;
 use crate::link::{Link, PAUSE, SILENCE};
@@ -23,39 +23,43 @@ const REMEMBERED: Duration = Duration::from_secs(600);
 #[derive(Default)]
 struct Tickets {
     next: u64,
-    /// For each one, whether its step is abandoned. Otherwise its application has closed without waiting, and its writes still run.
-    out: BTreeMap<u64, bool>,
+    /// Each one is cancelled when it is returned.
+    out: BTreeMap<u64, CancellationToken>,
 }
 
 #[derive(Default)]
-pub(crate) struct Unsettled {
-    tickets: Mutex<Tickets>,
-    returned: Notify,
-}
+pub(crate) struct Unsettled(Mutex<Tickets>);
 
 impl Unsettled {
     pub(crate) fn count(&self) -> usize {
-        self.tickets.lock().out.len()
+        self.0.lock().out.len()
     }
 }
 
-/// Waits for the tickets that are out now. Programs that send a write and close have no order among themselves, and would be slow if
-/// each waited for the last. So they wait `only_for_abandoned` steps.
-pub(crate) fn earlier_ones(shared: Arc<Shared>, only_for_abandoned: bool) -> impl Future<Output = ()> + Send {
-    let later = shared.unsettled.tickets.lock().next;
-    async move {
-        let Unsettled { tickets, returned } = &shared.unsettled;
-        loop {
-            let notified = returned.notified();
-            if !tickets
+/// Waits for the tickets that were taken before `own`, or else before now. So a program that sends each write on a new connection, and closes
+/// that at once, has them run in order.
+pub(crate) fn earlier_ones(
+    shared: Arc<Shared>,
+    own: Option<&Ticket>,
+) -> impl Future<Output = ()> + Send + use<> {
+    let later = own.map_or_else(|| shared.unsettled.0.lock().next, |own| own.number);
+    // They are mostly returned in order, so waiting for the last one wakes this task least often.
+    let last = move || {
+        Some(
+            shared
+                .unsettled
+                .0
                 .lock()
                 .out
                 .range(..later)
-                .any(|(_, &is_abandoned)| is_abandoned || !only_for_abandoned)
-            {
-                return;
-            }
-            notified.await;
+                .next_back()?
+                .1
+                .clone(),
+        )
+    };
+    async move {
+        while let Some(ticket) = last() {
+            ticket.cancelled().await;
         }
     }
 }
@@ -67,10 +71,10 @@ pub(crate) struct Ticket {
 
 impl Ticket {
     pub(crate) fn take(shared: &Arc<Shared>) -> Ticket {
-        let mut tickets = shared.unsettled.tickets.lock();
+        let mut tickets = shared.unsettled.0.lock();
         let number = tickets.next;
         tickets.next += 1;
-        tickets.out.insert(number, false);
+        tickets.out.insert(number, CancellationToken::new());
         Ticket {
             shared: Arc::clone(shared),
             number,
@@ -80,7 +84,6 @@ impl Ticket {
     /// Has a node settle the session's open step. It begins at the address that has got the step last.
     pub(crate) async fn abandon(self, session: &mut Session, address: String) {
         let Shared { nodes, metrics, .. } = &*self.shared;
-        self.shared.unsettled.tickets.lock().out.insert(self.number, true);
         metrics.abandoned.add(1);
         let mut start = Start::At(address);
         let settling = async {
@@ -113,8 +116,9 @@ impl Ticket {
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        self.shared.unsettled.tickets.lock().out.remove(&self.number);
-        self.shared.unsettled.returned.notify_waiters();
+        if let Some(ticket) = self.shared.unsettled.0.lock().out.remove(&self.number) {
+            ticket.cancel();
+        }
     }
 }
 

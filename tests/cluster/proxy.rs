@@ -3,10 +3,11 @@
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::os::unix::net::{UnixListener, UnixStream};
+use std::time::Duration;
 
 use test_support::elections::allow_elections;
 use test_support::nodes::members::quorate;
-use test_support::nodes::{Nodes, free_port};
+use test_support::nodes::{Nodes, free_port, group_of};
 use test_support::proxy::Proxy;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
@@ -139,6 +140,36 @@ fn requests_run_although_their_client_has_closed(proxy: &Proxy) {
         replies.ends_with(":2\r\n$-1\r\n$1\r\na\r\n").then_some(())
     });
     assert_eq!(call(&mut proxy.client(), "LLEN left"), Reply::Int(1));
+    let order: Vec<String> = (0..50).map(|number| number.to_string()).collect();
+    for number in &order {
+        // The reply shows that the proxy has got this connection before the next one.
+        let mut client = connected(proxy, 1).remove(0);
+        client
+            .send(format!("CLIENT REPLY OFF\r\nRPUSH order {number}\r\n").as_bytes())
+            .expect("it reads");
+    }
+    let expected = Reply::Array(
+        order
+            .into_iter()
+            .map(|number| Reply::Bulk(number.into()))
+            .collect(),
+    );
+    eventually("they run in order", TIMEOUT, || {
+        (call(&mut proxy.client(), "LRANGE order 0 -1") == expected).then_some(())
+    });
+    // This client waits for nothing, however long it stays.
+    let mut muted = proxy.client();
+    muted
+        .send(format!("CLIENT REPLY OFF\r\n{}", "INCR muted\r\n".repeat(50_000)).as_bytes())
+        .expect("it reads");
+    let count = || text(&mut proxy.client(), "GET muted").parse().unwrap_or(0);
+    eventually("its writes begin", TIMEOUT, || (count() > 5_000).then_some(()));
+    drop(muted);
+    eventually("all of them run", TIMEOUT, || (count() == 50_000).then_some(()));
+    assert!(
+        at_once(proxy, "POST / HTTP/1.1\r\n\r\nDEL muted\r\n").contains("no HTTP server")
+            && count() == 50_000
+    );
 }
 
 fn a_stop_lets_commands_finish(proxy: &mut Proxy, nodes: &Nodes) {
@@ -221,6 +252,69 @@ fn connections_outlive_dead_and_frozen_nodes() {
     assert_eq!(call(&mut proxy.client(), "RPUSH jobs a"), Reply::Int(1));
     assert!(matches!(worker.receive(), Ok(Reply::Array(_))));
     assert!(proxy.metric("failovers_total") >= 12);
+}
+
+/// Nobody settles this step, as after a change of its password. So the node has to drop it, however short it has stood still.
+#[test]
+fn a_step_whose_link_has_ended_is_not_run() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&nodes.addresses()[..1], &[]);
+    let mut client = proxy.client();
+    assert!(call(&mut client, "CLIENT SETNAME late").is_ok() && call(&mut client, "SET k first").is_ok());
+    nodes.signal(1, "STOP");
+    client.send(&encode(&["SET", "k", "late"])).expect("it reads");
+    eventually("the step is sent", TIMEOUT, || {
+        (proxy.metric("buffer_bytes") > 0).then_some(())
+    });
+    drop(proxy);
+    nodes.signal(1, "CONT");
+    eventually("the node has ended the connection", TIMEOUT, || {
+        (!text(&mut nodes.client(1), "CLIENT LIST").contains("name=late")).then_some(())
+    });
+    assert_eq!(text(&mut nodes.client(1), "GET k"), "first");
+}
+
+#[test]
+fn a_lost_shard_stops_no_writes_to_the_others() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    let proxy = Proxy::start(&nodes.addresses(), &[]);
+    let keys = nodes.key_per_shard("key");
+    let (lost, kept): (Vec<_>, Vec<_>) = (0..keys.len()).partition(|shard| {
+        let status = nodes.status(3).expect("it answers");
+        group_of(&status, &format!("shard-{shard}")).is_some_and(|group| group["leader"] == 3)
+    });
+    nodes.kill(3);
+    let mut client = connected(&proxy, 1).remove(0);
+    client
+        .wait_for(Duration::from_millis(600))
+        .expect("a valid timeout");
+    assert!(client.call(&["SET", &keys[lost[0]], "1"]).is_err());
+    drop(client);
+    eventually("the step is abandoned", TIMEOUT, || {
+        (proxy.metric("abandoned_steps_total") == 1).then_some(())
+    });
+    let mut client = Client::open_for(proxy.address, 3 * TIMEOUT).expect("it listens");
+    assert!(call(&mut client, &format!("SET {} 1", keys[kept[0]])).is_ok());
+}
+
+#[test]
+fn a_transaction_that_no_node_has_room_for_stops_no_other_writes() {
+    let nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&nodes.addresses(), &["--max-buffers", "4gb", "--deadline", "1"]);
+    let (mut client, request) = (proxy.client(), encode(&["SET", "k", &"x".repeat(16 << 20)]));
+    assert!(call(&mut client, "MULTI").is_ok());
+    let is_in_doubt = |reply: Reply| matches!(reply, Reply::Error(why) if why.starts_with("UNKNOWN"));
+    assert!((0..100).any(|_| {
+        client
+            .send(&request)
+            .and_then(|()| client.receive())
+            .map_or(true, is_in_doubt)
+    }));
+    eventually("a later write succeeds", 3 * TIMEOUT, || {
+        call(&mut proxy.client(), "SET a 1").is_ok().then_some(())
+    });
 }
 
 #[test]

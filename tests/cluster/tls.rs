@@ -13,6 +13,7 @@ use redis::{ClientTlsConfig, Commands, Connection, RedisResult, TlsCertificates}
 
 use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, free_port};
+use test_support::proxy::Proxy;
 use test_support::wait::{eventually, now};
 use test_support::wire::{Client, Reply};
 
@@ -96,12 +97,21 @@ fn certificates_are_replaced_while_clients_stay_connected() {
         "{reply:?}"
     );
 
+    let file = nodes.dir.path().join("tls/authority.pem");
+    let proxy = Proxy::start(
+        &[tls_address(&nodes, 1)],
+        &["--cacert", file.to_str().expect("a plain name")],
+    );
+    let is_ready = || proxy.get("/health/ready").ends_with("ready\n").then_some(());
+    eventually("the proxy trusts the old authority", RENEWED, is_ready);
+
     certify(nodes.dir.path(), &new, &[&old, &new], 0);
     for node in NODES {
         eventually("the new certificate is in use", RENEWED, || {
             connect(&nodes, node, &new).ok()
         });
     }
+    eventually("the proxy trusts the new one", RENEWED, is_ready);
     let kept: String = client.get("k").expect("the connection is still there");
     assert_eq!(kept, "v");
     // It links with the new certificates.

@@ -20,6 +20,8 @@ mod explain;
 mod material;
 #[cfg(feature = "server")]
 mod nodes;
+#[cfg(feature = "server")]
+mod renewed;
 mod stream;
 
 use std::sync::Arc;
@@ -36,6 +38,8 @@ pub use explain::EXPIRED;
 pub use material::FileError;
 #[cfg(feature = "server")]
 pub(super) use material::read;
+#[cfg(feature = "server")]
+pub use renewed::RenewedConnector;
 pub use stream::TlsStream;
 
 /// Named in each configuration, since another crate of the program may choose another default.

@@ -1,7 +1,7 @@
 //! When a connection ends, and what becomes of its requests.
 //!
 //! ```text
-//!  the application closes ─┬─ right after its requests ─▶ they run, as on a plain connection ─▶ one blocks, stalls or meets a failure ─┐
+//!  the application closes ─┬─ right after its requests ─▶ they run, as on a plain connection ─▶ one blocks, or meets a failure ────────┐
 //!                          └─ after it has waited ─────────────────────────────────────────────────────────────────────────────────────┤
 //!  the deadline passes, or the buffers are full ─▶ an error for each request ─────────────────────────────────▶ the step is abandoned ◀┘
 //! ```
@@ -13,15 +13,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Connection, Way};
-use crate::requests::{Requests, first_blocking, may_write};
+use crate::requests::{Requests, first_blocking, may_write, mutes};
 use crate::unsettled::Ticket;
 
-/// An application has given up if it closes so long after its last request,
+/// An application has given up if it closes when nothing has moved for so long,
 const GAVE_UP: Duration = Duration::from_millis(50);
-/// or while an earlier one has been waiting so long.
-const GAVE_UP_SENDING: Duration = Duration::from_millis(200);
-/// The requests of one that has closed at once are dropped after this time without progress. Other writes wait meanwhile.
-const DRAINING: Duration = Duration::from_secs(2);
+/// or so long after its last request, although a long pipeline is getting its replies.
+const GAVE_UP_READING: Duration = Duration::from_millis(500);
+/// Other writes don't wait longer for a closed connection that makes progress. That is a bulk load, which has no order with them.
+const BULK: Duration = Duration::from_secs(1);
+/// After this time, a read of a closed connection that may block is taken to do so.
+const BLOCKED: Duration = Duration::from_secs(1);
 /// When the proxy stops, busy connections may send requests for this long, and get replies for that long.
 const LAST_REQUESTS: Duration = Duration::from_secs(1);
 const LAST_REPLIES: Duration = Duration::from_secs(20);
@@ -33,8 +35,8 @@ const EXPLAINED: usize = 1024;
 #[derive(Clone, Copy)]
 pub(super) enum Phase {
     Serving,
-    /// The application has closed without waiting for its replies.
-    Draining,
+    /// The application has closed then, without waiting for its replies.
+    Draining(Instant),
     /// Since then.
     Stopping(Instant),
 }
@@ -62,30 +64,36 @@ impl Connection {
 
     /// Whether the next request isn't worth waiting for. An application that has closed only its sending side may want the reply to an
     /// `XREAD`, but nothing is popped for one that may be gone.
-    fn blocks(&self) -> bool {
+    fn blocks(&self, now: Instant) -> bool {
         let first = first_blocking(&self.session.sent, &self.application.queued);
-        first.is_some_and(|spec| spec.may_write() || matches!(self.phase, Phase::Stopping(_)))
+        first.is_some_and(|spec| spec.may_write() || now >= self.waits_since + BLOCKED)
     }
 
     /// The application sends no more.
     pub(super) fn note_close(&mut self, now: Instant) -> Result<(), End> {
-        let has_waited =
-            now >= self.application.heard_at + GAVE_UP || now >= self.waits_since + GAVE_UP_SENDING;
-        if !self.has_requests() || has_waited || self.failing.is_some() || self.blocks() {
+        let heard_at = self.application.heard_at;
+        let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP || now >= heard_at + GAVE_UP_READING;
+        let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
+        if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
+        {
             return Err(End::Closed);
         }
-        self.phase = Phase::Draining;
+        self.phase = Phase::Draining(now);
         self.ticket =
             may_write(&[&self.session.sent, &self.application.queued]).then(|| Ticket::take(&self.shared));
         Ok(())
     }
 
     /// Ends a connection that is draining or stopping, between two of its steps.
-    pub(super) fn check_phase(&self, now: Instant) -> Result<(), End> {
-        let is_stuck = || !self.session.is_open && self.blocks();
+    pub(super) fn check_phase(&mut self, now: Instant) -> Result<(), End> {
+        if matches!(self.phase, Phase::Draining(since) if self.waits_since >= since + BULK || self.application.is_behind())
+        {
+            self.ticket = None;
+        }
+        let is_stuck = || !self.session.is_open && self.blocks(now);
         let is_over = match self.phase {
             Phase::Serving => false,
-            Phase::Draining => !self.has_requests() || is_stuck(),
+            Phase::Draining(_) => !self.has_requests() || is_stuck(),
             // What is left in `sent` is an open transaction, or the start of a request.
             Phase::Stopping(_) => {
                 !self.has_requests() && (self.session.sent.is_empty() || !self.takes_requests(now))
@@ -98,10 +106,14 @@ impl Connection {
     /// Returns the next time at which the connection may have to end.
     pub(super) fn check_deadlines(&self, now: Instant) -> Result<Option<Instant>, End> {
         let deadline = self.shared.deadline;
-        let failing = self
-            .failing
-            .as_ref()
-            .map(|failing| (failing.since + deadline, &failing.last[..]));
+        // Otherwise a request that comes late in an outage would hardly wait at all.
+        let asked_at = self.has_requests().then_some(self.waits_since);
+        let failing = self.failing.as_ref().map(|failing| {
+            (
+                asked_at.map_or(failing.since, |at| at.max(failing.since)) + deadline,
+                &failing.last[..],
+            )
+        });
         let held = (self.held.as_ref()).map(|held| {
             (
                 held.since + deadline,
@@ -110,8 +122,8 @@ impl Connection {
         });
         let phase = match self.phase {
             Phase::Serving => None,
-            Phase::Draining => Some((
-                self.waits_since + DRAINING,
+            Phase::Draining(_) => Some((
+                self.waits_since + deadline,
                 "the client has closed its connection",
             )),
             Phase::Stopping(since) if self.takes_requests(now) => return Ok(Some(since + LAST_REQUESTS)),

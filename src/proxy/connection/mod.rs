@@ -58,6 +58,8 @@ struct Connection {
     moved_at: Instant,
     /// Since when the oldest request has been waiting without any progress.
     waits_since: Instant,
+    /// Whether the last requests have had no replies, as after `CLIENT REPLY OFF`.
+    is_muted: bool,
     timer: Pin<Box<Sleep>>,
     memory: Share,
 }
@@ -85,6 +87,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: Box<dyn Duplex>, proxy: A
         ticket: None,
         moved_at: now,
         waits_since: now,
+        is_muted: false,
         timer: Box::pin(sleep_until(now + SILENCE)),
         memory: Share::of(&shared.metrics.buffer_bytes),
         shared: Arc::clone(&shared),
@@ -163,10 +166,7 @@ impl Connection {
         let failure = match link.receive(cx) {
             Ok(false) => return Ok(false),
             Ok(true) => self.take_frames(now)?,
-            Err(error) => {
-                link.seat.avoid(&error.to_string());
-                Err(error.to_string())
-            }
+            Err(error) => Err(error.to_string()),
         };
         self.moved_at = now;
         failure.or_else(|why| self.fail(&why, now)).map(|()| true)
@@ -207,7 +207,7 @@ impl Connection {
                     self.application.reply(frame.data);
                     self.failing = None;
                     if frame.makes_progress() {
-                        self.waits_since = now;
+                        (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }
                 }
                 b"PUSH" => self.application.reply(frame.data),
@@ -245,7 +245,7 @@ impl Connection {
         self.way = dial(&self.shared, &self.proxy, start, earlier.is_some());
         match self.phase {
             // Its application has left, and may have written newer values by the time a node is found.
-            Phase::Draining => Err(End::Closed),
+            Phase::Draining(_) => Err(End::Closed),
             _ => Ok(()),
         }
     }
@@ -284,7 +284,7 @@ impl Connection {
             {
                 return Some(bytes);
             }
-            let earlier_ones = Box::pin(earlier_ones(Arc::clone(&self.shared), self.application.has_ended));
+            let earlier_ones = Box::pin(earlier_ones(Arc::clone(&self.shared), self.ticket.as_ref()));
             self.held = Some(Held {
                 bytes,
                 since: now,
