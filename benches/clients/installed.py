@@ -14,7 +14,7 @@ import tempfile
 from benches import ROOT
 from support.drivers import DRIVERS, build
 
-LIBRARIES: dict[str, str] = {library: language for language, programs in DRIVERS.items() for library in programs}
+LIBRARIES: dict[str, str] = {library: language for language, programs in DRIVERS.items() for library in programs if library != "proxy"}
 WRITERS = [*LIBRARIES, "Lettuce", "node-redis"]  # those that have a driver
 PROGRAMS = ROOT / "benches/drill"
 PIP = ("venv/bin/pip", "install", "--quiet", "--disable-pip-version-check")
