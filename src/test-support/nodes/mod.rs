@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::elections;
 use crate::wait::{eventually, within};
-use crate::wire::{Client, Reply};
+use crate::wire::{Client, Reply, TIMEOUT};
 
 mod config_text;
 pub mod failing;
@@ -298,7 +298,7 @@ impl Nodes {
         self.running.retain(|(id, _)| *id != node);
     }
 
-    /// Sends the node a signal, given by its name: `STOP`, `CONT`.
+    /// Sends the node a signal, given by its name: `STOP`, `CONT`. A `STOP` takes effect after `kill` has returned, so this waits for it.
     pub fn signal(&mut self, node: u64, signal: &str) {
         self.assert_elections_allowed();
         let pid = self.process(node).child.id();
@@ -307,6 +307,11 @@ impl Nodes {
             .status()
             .expect("sh can be run");
         assert!(sent.success(), "kill -{signal} {pid}: {sent}");
+        if signal == "STOP" {
+            eventually("the node stands still", TIMEOUT, || {
+                has_stopped(pid).then_some(())
+            });
+        }
     }
 
     /// Sends `kill -9` to every node before waiting for any of them to end.
@@ -461,4 +466,15 @@ pub fn free_base_port() -> u16 {
     let has_room = |base: &u16| (1..4).all(|n| TcpListener::bind(("127.0.0.1", base + 100 * n)).is_ok());
     let mut ports = std::iter::repeat_with(free_port);
     ports.find(has_room).expect("some ports are free")
+}
+
+/// Whether all threads of the process are stopped or have ended. Only Linux lists them, so elsewhere this is always true.
+fn has_stopped(pid: u32) -> bool {
+    let threads = fs::read_dir(format!("/proc/{pid}/task"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("status")).ok())
+        .all(|status| status.contains("State:\tT") || status.contains("State:\tZ"))
 }
