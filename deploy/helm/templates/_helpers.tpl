@@ -110,3 +110,31 @@ securityContext:
     secretName: {{ .Values.secret | default .Release.Name }}
     defaultMode: 288 # 0440
 {{- end }}
+
+{{/* How a command reaches the nodes. Takes `root`, the command's own `values`, and their `path` for errors. */}}
+{{- define "quorate.clientOptions" -}}
+{{- $settings := include "quorate.settings" .root | fromJson -}}
+- --addr={{ .values.address | default (printf "%s:6379" .root.Release.Name) }}
+{{- if $settings.tls_ports | default "" | nospace | splitList "," | has "client" }}
+- --tls
+{{- with $settings.tls_authority }}
+- --cacert={{ . }}
+{{- end }}
+{{- if or .values.certificate (eq ($settings.tls_client_certificates | default "") "required") }}
+- --cert={{ .values.certificate | default $settings.tls_certificate | required (printf "set %s.certificate" .path) | replace "{id}" "1" }}
+- --key={{ .values.key | default $settings.tls_key | required (printf "set %s.key" .path) | replace "{id}" "1" }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{/* A command's login, and its own `env`. Takes the same as quorate.clientOptions. */}}
+{{- define "quorate.clientVariables" -}}
+{{- $login := dict "QUORATE_PASSWORD_FILE" "/run/secrets/quorate/password" }}
+{{- range $key, $value := pick (include "quorate.settings" .root | fromJson) "user" "password" "password_file" }}
+{{- $_ := set $login (printf "QUORATE_%s" (upper $key)) $value }}
+{{- end }}
+{{- range $name, $value := mergeOverwrite $login (.values.env | default dict) }}
+- name: {{ $name }}
+  value: {{ quote $value }}
+{{- end }}
+{{- end }}

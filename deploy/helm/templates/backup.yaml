@@ -3,7 +3,7 @@
 {{- if and $backup.url $backup.claim }}
 {{- fail "set either backup.url or backup.claim, not both" }}
 {{- else if or $backup.url $backup.claim }}
-{{- $settings := include "quorate.settings" . | fromJson }}
+{{- $client := dict "root" . "values" $backup "path" "backup" }}
 apiVersion: batch/v1
 kind: CronJob
 metadata:
@@ -34,26 +34,8 @@ spec:
                 - backup
                 - {{ $backup.url | default "/var/backups/quorate" | quote }}
                 - --keep={{ $backup.keep | default 7 | int }}
-                - --addr={{ $backup.address | default (printf "%s:6379" .Release.Name) }}
-                {{- if $settings.tls_ports | default "" | nospace | splitList "," | has "client" }}
-                - --tls
-                {{- with $settings.tls_authority }}
-                - --cacert={{ . }}
-                {{- end }}
-                {{- if or $backup.certificate (eq ($settings.tls_client_certificates | default "") "required") }}
-                - --cert={{ $backup.certificate | default $settings.tls_certificate | required "set backup.certificate" | replace "{id}" "1" }}
-                - --key={{ $backup.key | default $settings.tls_key | required "set backup.key" | replace "{id}" "1" }}
-                {{- end }}
-                {{- end }}
-              env:
-                {{- $login := dict "QUORATE_PASSWORD_FILE" "/run/secrets/quorate/password" }}
-                {{- range $key, $value := pick $settings "user" "password" "password_file" }}
-                {{- $_ := set $login (printf "QUORATE_%s" (upper $key)) $value }}
-                {{- end }}
-                {{- range $name, $value := mergeOverwrite $login ($backup.env | default dict) }}
-                - name: {{ $name }}
-                  value: {{ quote $value }}
-                {{- end }}
+                {{- include "quorate.clientOptions" $client | nindent 16 }}
+              env: {{- include "quorate.clientVariables" $client | trim | nindent 16 }}
               {{- with $backup.secret }}
               envFrom:
                 - secretRef:
