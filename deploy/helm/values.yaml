@@ -65,3 +65,24 @@ backup:
   # Paths of a client certificate and its key in /run/secrets/quorate. Default, if the nodes require one: their own.
   # certificate: ""
   # key: ""
+
+# Relays from PostgreSQL (docs/postgres.md): one entry for each database. Its key is the relay's --name. Only `secret` is required.
+relays: {}
+#  shop:
+#    # An existing secret, and its key that has the URL with the password.
+#    secret: shop-postgres
+#    secretKey: url
+#    # An existing secret whose keys are files in /run/secrets/postgres, such as PostgreSQL's CA and a client certificate.
+#    files: ""
+#    # Whether each new pod runs `quorate relay install` first, and the roles that this lets emit commands.
+#    install: false
+#    allow: []
+#    replicas: 2
+#    # Further variables, such as PGSSLROOTCERT, or QUORATE_USER and QUORATE_PASSWORD_FILE for another user than `default`.
+#    env: {}
+#    resources: {}
+#    podAnnotations: {}
+#    # How it reaches the nodes, as under `backup`.
+#    address: RELEASE:6379
+#    certificate: ""
+#    key: ""

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""What the Helm chart makes of an installed release, and its backup job against real nodes. deploy/check.py checks the schemas.
+"""What the Helm chart makes of an installed release, its relays, and its backup job against real nodes.
 
     QUORATE_BIN=target/debug/quorate python tests/clients/chart.py
 
-Needs helm, and the package `pyyaml`.
+Needs helm, and the package `pyyaml`. deploy/check.py checks the schemas, and deployed_relays.py runs the relays with PostgreSQL.
 """
 
 import pathlib
@@ -76,11 +76,11 @@ def an_upgrade_renames_pods_only_if_asked(helm: Helm) -> None:
 
 def reused_values_need_no_new_keys(helm: Helm) -> None:
     """With --reuse-values, the values of the old chart replace values.yaml."""
-    cases: list[Object] = [{}, {"backup": {"url": "s3://bucket/x"}}]
+    cases: list[Object] = [{}, {"backup": {"url": "s3://bucket/x"}}, {"relays": {"shop": {"secret": "pg"}}}]
     expected = [helm.render(**values) for values in cases]
     helm.chart = shutil.copytree(helm.chart, helm.folder / "chart")
     file = helm.chart / "values.yaml"
-    new = ("backup", "clusterDomain", "forceScaleIn")
+    new = ("backup", "clusterDomain", "forceScaleIn", "relays")
     file.write_text(yaml.safe_dump({key: value for key, value in yaml.safe_load(file.read_text()).items() if key not in new}))
     assert [helm.render(**values) for values in cases] == expected
     helm.install(helm.render(nodes=4)["StatefulSet"], dict.fromkeys((1, 2, 3, 4), READY))
@@ -124,6 +124,56 @@ def the_backup_job_passes_mutual_tls_and_the_password(helm: Helm) -> None:
         assert list(pathlib.Path(pods.local(mount, 1)).glob("quorate/*/manifest.json"))
 
 
+def relays_are_optional_and_select_only_their_own_pods(helm: Helm) -> None:
+    without = helm.resources()
+    assert "Deployment" not in helm.render() and helm.resources(relays={"shop": None}) == without
+    found = helm.resources(relays={"shop": {"secret": "pg"}, "shop_2": {"secret": "pg", "secretKey": "uri", "replicas": 0}})
+    assert all(one in found for one in without), "no node restarts"
+    workloads = {one["metadata"]["name"]: one["spec"] for one in found if "template" in one["spec"]}
+    assert {name: spec["replicas"] for name, spec in workloads.items()} == {"cache": 3, "cache-relay-shop": 2, "cache-relay-shop-2": 0}
+    for one in found:
+        owner, spec = one["metadata"]["name"].removesuffix("-nodes"), one["spec"]
+        spread = spec["template"]["spec"]["topologySpreadConstraints"] if "template" in spec else []
+        for selector in (spec["selector"], *(rule["labelSelector"] for rule in spread)):
+            labels = selector.get("matchLabels", selector).items()
+            assert [name for name, other in workloads.items() if labels <= other["template"]["metadata"]["labels"].items()] == [owner], one
+
+
+def relays_install_only_if_asked_and_log_in_like_backups(helm: Helm) -> None:
+    assert "initContainers" not in helm.render(relays={"shop": {"secret": "pg"}})["Deployment"]["spec"]["template"]["spec"]
+    own = {"address": "db:1", "certificate": "/c.pem", "key": "/c.key", "env": {"QUORATE_USER": "ann"}}
+    relay = own | {"secret": "pg", "files": "pg-tls", "install": True, "allow": ["web", "a: b"]}
+    found = helm.render(settings={"tls_ports": "client"}, backup=own | {"claim": "backups"}, relays={"shop": relay})
+    pod, backup = found["Deployment"]["spec"]["template"]["spec"], container_of(found["CronJob"]["spec"]["jobTemplate"])
+    [install], [serve], options = pod["initContainers"], pod["containers"], ["--addr=db:1", "--tls", "--cert=/c.pem", "--key=/c.key"]
+    assert install["args"] == ["relay", "install", "--name=shop", "--allow=web", "--allow=a: b", *options]
+    assert serve["args"] == ["relay", "--name=shop", "--metrics=$(POD_IP):7400", *options]
+    assert pod["securityContext"] == found["StatefulSet"]["spec"]["template"]["spec"]["securityContext"]
+    secrets = {volume["name"]: volume["secret"]["secretName"] for volume in pod["volumes"]}
+    for container in (install, serve):
+        assert all(variable in container["env"] for variable in backup["env"]) and container["securityContext"] == backup["securityContext"]
+        mounts = {mount["mountPath"]: secrets[mount["name"]] for mount in container["volumeMounts"]}
+        assert mounts == {"/run/secrets/quorate": "cache", "/run/secrets/postgres": "pg-tls"}
+
+
+def wrong_relays_are_refused(helm: Helm) -> None:
+    for name in ("Shop", "my-shop", "shop_", "x" * 64):
+        refuses(helm, "lower-case letters", relays={name: {"secret": "pg"}})
+    refuses(helm, "set relays.shop.secret", relays={"shop": {}})
+    refuses(helm, "applied twice", relays={"a": {"secret": "pg"}, "b": {"secret": "pg", "secretKey": "url"}})
+    cases: list[tuple[str, Object]] = [
+        ("is the name of a secret", {"secret": "postgres://relay@pg/shop"}),
+        ("the URL comes from", {"env": {"QUORATE_POSTGRES_URL": "postgres://relay@pg/shop"}}),
+        ("set QUORATE_PASSWORD_FILE", {"env": {"QUORATE_PASSWORD": "word"}}),
+        ("relays.shop.install=true", {"allow": ["web"]}),
+        ("relays.shop.key", {"certificate": "/c.pem"}),
+        ("replicas", {"replicas": -1}),
+        ("resume", {"resume": True}),
+    ]
+    for why, values in cases:
+        refuses(helm, why, relays={"shop": {"secret": "pg"} | values})
+
+
 TESTS = (
     only_removed_nodes_are_scaled_away,
     a_single_node_scales_without_a_restart,
@@ -132,6 +182,9 @@ TESTS = (
     pods_are_scheduled_and_given_time,
     backups_have_one_destination_and_are_no_nodes,
     the_backup_job_passes_mutual_tls_and_the_password,
+    relays_are_optional_and_select_only_their_own_pods,
+    relays_install_only_if_asked_and_log_in_like_backups,
+    wrong_relays_are_refused,
 )
 
 if __name__ == "__main__":

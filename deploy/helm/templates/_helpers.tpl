@@ -76,7 +76,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{/* What the pods of nodes and of backups have in common. */}}
+{{/* What the pods of nodes, backups and relays have in common. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

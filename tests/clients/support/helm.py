@@ -13,7 +13,7 @@ import yaml
 
 CHART = pathlib.Path(__file__).resolve().parents[3] / "deploy/helm"
 RELEASE, NAMESPACE = "cache", "shop"
-KINDS = {"v1": ["Pod", "Service"], "apps/v1": ["StatefulSet"], "batch/v1": ["CronJob"], "policy/v1": ["PodDisruptionBudget"]}
+KINDS = {"v1": ["Pod", "Service"], "apps/v1": ["Deployment", "StatefulSet"], "batch/v1": ["CronJob"], "policy/v1": ["PodDisruptionBudget"]}
 
 Object = dict[str, Any]
 
@@ -89,6 +89,9 @@ class Helm(http.server.ThreadingHTTPServer):
 
     def render(self, **values: object) -> dict[str, Object]:
         """The last resource of each kind. Raises Refused."""
+        return {one["kind"]: one for one in self.resources(**values)}
+
+    def resources(self, **values: object) -> list[Object]:
         command = ["helm", "template", RELEASE, str(self.chart), "--namespace", NAMESPACE, "--values", "-", "--kube-version", "1.30"]
         command += ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation"]
         variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "KUBECONFIG": str(self.folder / "kubeconfig")}
@@ -96,4 +99,4 @@ class Helm(http.server.ThreadingHTTPServer):
         ran = subprocess.run(command, input=given, env=variables, capture_output=True, text=True, check=False, timeout=60)
         if ran.returncode != 0:
             raise Refused(ran.stderr)
-        return {one["kind"]: one for one in yaml.safe_load_all(ran.stdout) if one}
+        return [one for one in yaml.safe_load_all(ran.stdout) if one]
