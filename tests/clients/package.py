@@ -146,6 +146,13 @@ def run_proxy(system: System, folder: pathlib.Path) -> None:
     assert proxy.returncode == 0
 
 
+def check_relay(system: System) -> None:
+    """deploy/check.py runs its command."""
+    unit = system.path("usr/lib/systemd/system/quorate-relay@.service").read_text()
+    [file] = re.findall(r"(?m)^EnvironmentFile=/(.*)", unit.replace("%i", "quorate"))
+    assert system.path(file).stat().st_mode & 0o777 == 0o600, "it may hold passwords"
+
+
 def check(package, folder):
     system = System(folder)
     system.dpkg("--install", package)
@@ -163,6 +170,7 @@ def check(package, folder):
 
     manifest = take_backup(system, folder)
     run_proxy(system, folder)
+    check_relay(system)
 
     # What an operator and the node have written.
     settings = system.path("etc/quorate/quorate.env")
