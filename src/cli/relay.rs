@@ -13,9 +13,9 @@ use super::out;
 /// Options of `quorate relay`.
 #[derive(Debug, Args)]
 pub struct RelayOptions {
-    /// The database, as `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full`.
+    /// The database, as `postgres://USER@HOST:PORT/DATABASE?sslmode=verify-full` or `host=HOST dbname=DATABASE`.
     ///
-    /// Other users of this machine can see arguments, so pass the password in PGPASSWORD, or the whole URL in the variable.
+    /// Other users of this machine can see arguments, so pass the password in PGPASSWORD or ~/.pgpass, or the whole URL in the variable.
     #[arg(global = true, env = "QUORATE_POSTGRES_URL", hide_env_values = true)]
     url: Option<String>,
     /// Name of the replication slot, and part of the relay's keys. Each database needs its own.
@@ -49,9 +49,11 @@ pub fn run(options: &RelayOptions) -> ExitCode {
 }
 
 fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
+    // A variable that isn't UTF-8 must not count as absent: it may ask for a check of the server.
+    let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     // Not parsed by clap, whose errors would quote the password.
     let url = match &options.url {
-        Some(url) => Url::parse(url, |name| std::env::var(name).ok()),
+        Some(url) => Url::parse(url, variable),
         None => Err("pass it as an argument, or set QUORATE_POSTGRES_URL".into()),
     };
     let url = url.map_err(|why| {

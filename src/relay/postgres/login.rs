@@ -1,18 +1,16 @@
-//! Opens a connection: the socket, TLS, the session's settings and the password.
+//! Opens a session on the primary: tries each address of each host, with or without TLS as `sslmode` says.
 
-use postgres_protocol::authentication::md5_hash;
-use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
-use quorate_host::{Duplex, Network, Tcp};
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use quorate_host::Duplex;
 use tokio::net::UnixStream;
 
+use super::authentication::Authentication;
 use super::connection::{Connection, broken, within};
-use super::tls;
-use super::url::{SslMode, Url};
-use crate::error::{Error, Result};
+use super::socket::{Endpoint, Host};
+use super::tls::{Channel, SslMode};
+use super::url::Url;
+use crate::error::Error;
 
 const SETTINGS: [(&str, &str); 5] = [
     ("client_encoding", "UTF8"),
@@ -23,101 +21,197 @@ const SETTINGS: [(&str, &str); 5] = [
     ("wal_sender_timeout", "10s"),
 ];
 
-async fn socket(url: &Url) -> Result<Box<dyn Duplex>> {
-    let address = url.address();
-    let failed = |e| broken(&address, &e);
-    if address.starts_with('/') {
-        return Ok(Box::new(UnixStream::connect(&address).await.map_err(failed)?));
+/// Why a login has failed, by what can be tried next at the same address.
+pub(super) enum Failure {
+    /// The server or its certificate was refused, or has refused us. `allow` and `prefer` try again, with or without TLS.
+    Rejected(Error),
+    /// The session was accepted, and has ended or could end by a `transaction_timeout`.
+    Interrupted(Error),
+    Other(Error),
+}
+
+impl<E: Into<Error>> From<E> for Failure {
+    fn from(error: E) -> Failure {
+        Failure::Other(error.into())
     }
-    let mut socket = Tcp.connect(&address).await.map_err(failed)?;
-    if url.ssl_mode == SslMode::Disable {
-        return Ok(Box::new(socket));
+}
+
+impl Failure {
+    fn error(self) -> Error {
+        let (Failure::Rejected(error) | Failure::Interrupted(error) | Failure::Other(error)) = self;
+        error
     }
-    let mut request = bytes::BytesMut::new();
-    frontend::ssl_request(&mut request);
-    socket.write_all(&request).await.map_err(failed)?;
-    // Exactly one byte, so that nothing unencrypted is taken for a part of the session.
-    match socket.read_u8().await.map_err(failed)? {
-        b'S' => {
-            let name = ServerName::try_from(url.host.clone());
-            let name = name.map_err(|e| Error::Refused(format!("cannot use TLS with {address}: {e}")))?;
-            Ok(Box::new(
-                tls::connector(url)?.connect(name, socket).await.map_err(failed)?,
-            ))
-        }
-        b'N' if url.ssl_mode == SslMode::Prefer => Ok(Box::new(socket)),
-        b'N' => Err(Error::Refused(format!(
-            "PostgreSQL at {address} offers no TLS. Set ssl = on there, or change sslmode"
-        ))),
-        _ => Err(Error::protocol(format_args!("{address} speaks another protocol"))),
+}
+
+/// One error for several tries. It is temporary if one of them is.
+fn combined(mut errors: Vec<Error>) -> Error {
+    errors.dedup();
+    let text = errors
+        .iter()
+        .map(Error::to_string)
+        .collect::<Vec<_>>()
+        .join("; then: ");
+    if errors.iter().any(|error| matches!(error, Error::Temporary(_))) {
+        Error::Temporary(text)
+    } else {
+        Error::Refused(text)
     }
 }
 
 impl Connection {
-    pub(crate) async fn for_sql(url: &Url) -> Result<Connection> {
-        within(
-            url.connect_timeout,
-            &url.address(),
-            Connection::open(url, "false"),
-        )
-        .await
+    pub(crate) async fn for_sql(url: &Url) -> Result<Connection, Error> {
+        Box::pin(primary(url, "false")).await
     }
 
     /// It also runs SQL, but without parameters. Unlike an ordinary session, it doesn't hold up a smart shutdown.
-    pub(crate) async fn for_replication(url: &Url) -> Result<Connection> {
-        within(
-            url.connect_timeout,
-            &url.address(),
-            Connection::open(url, "database"),
-        )
-        .await
+    pub(crate) async fn for_replication(url: &Url) -> Result<Connection, Error> {
+        Box::pin(primary(url, "database")).await
+    }
+}
+
+/// Passes over standbys and outages. As in libpq, a refused password or certificate ends the search.
+async fn primary(url: &Url, replication: &str) -> Result<Connection, Error> {
+    let (mut errors, mut standby) = (Vec::new(), None);
+    for host in &url.hosts {
+        let address = host.address();
+        let lookup = async { host.endpoints().await.map_err(|e| broken(&address, &e)) };
+        let endpoints = within(url.connect_timeout, &address, lookup)
+            .await
+            .unwrap_or_else(|error| {
+                errors.push(error);
+                Vec::new()
+            });
+        for endpoint in &endpoints {
+            let login = Login {
+                url,
+                host,
+                endpoint,
+                replication,
+            };
+            match within(url.connect_timeout, &address, login.run()).await {
+                Ok(Some(connection)) => return Ok(connection),
+                Ok(None) => {
+                    let error = Error::Refused(format!(
+                        "PostgreSQL at {address} is a standby. Name the primary in the URL"
+                    ));
+                    errors.push(error.clone());
+                    standby = Some(error);
+                }
+                Err(error @ Error::Temporary(_)) => errors.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    // A single name often has a second address, of IPv6, at which nothing listens. That is no outage to wait for.
+    Err(standby
+        .filter(|_| url.hosts.len() == 1)
+        .unwrap_or_else(|| combined(errors)))
+}
+
+/// A login at one address. It yields no connection if the server is a standby.
+struct Login<'a> {
+    url: &'a Url,
+    host: &'a Host,
+    endpoint: &'a Endpoint,
+    replication: &'a str,
+}
+
+impl Login<'_> {
+    async fn run(&self) -> Result<Option<Connection>, Error> {
+        let mode = self.url.tls.mode;
+        let mut has_tls = mode >= SslMode::Prefer;
+        let first = match self.session(&mut has_tls).await {
+            Err(Failure::Rejected(error)) => error,
+            result => return result.map_err(Failure::error),
+        };
+        let mut has_tls = match (mode, self.endpoint) {
+            (SslMode::Allow, Endpoint::Tcp(_)) => true,
+            (SslMode::Prefer, Endpoint::Tcp(_)) if has_tls => false,
+            _ => return Err(first),
+        };
+        let second = self.session(&mut has_tls).await;
+        if second.is_ok() && mode == SslMode::Prefer {
+            tracing::warn!("connected without TLS, as sslmode=prefer allows, after this error: {first}");
+        }
+        second.map_err(|failure| combined(vec![first, failure.error()]))
     }
 
-    async fn open(url: &Url, replication: &str) -> Result<Connection> {
-        let mut connection = Connection::over(socket(url).await?, url.address());
+    /// Servers before version 17 refuse `transaction_timeout` in the startup message, and a short one ends a session before it can run
+    /// `SET`. So it is sent only in a second login.
+    async fn session(&self, has_tls: &mut bool) -> Result<Option<Connection>, Failure> {
+        match self.start(has_tls, None).await {
+            Err(Failure::Interrupted(first)) => {
+                match self.start(has_tls, Some(("transaction_timeout", "0"))).await {
+                    // An old server may only have refused the setting, which must not turn an outage into a refusal.
+                    Err(second) => Err(combined(vec![first, second.error()]).into()),
+                    session => session,
+                }
+            }
+            result => result,
+        }
+    }
+
+    /// Asks for TLS if `has_tls` is set, and clears that if the server has none.
+    async fn start(
+        &self,
+        has_tls: &mut bool,
+        setting: Option<(&str, &str)>,
+    ) -> Result<Option<Connection>, Failure> {
+        let Login { url, host, .. } = *self;
+        let (socket, channel) = self.socket(*has_tls).await?;
+        *has_tls = channel.is_some();
+        let mut connection = Connection::over(socket, host.address());
         let login = [
             ("user", url.user.as_str()),
             ("database", &url.database),
             ("application_name", &url.application),
-            ("replication", replication),
+            ("replication", self.replication),
         ];
-        frontend::startup_message(login.into_iter().chain(SETTINGS), &mut connection.output)?;
-        let refused = |why: &str| Error::Refused(format!("PostgreSQL at {} {why}", url.address()));
-        let password = url.password.as_deref().map(str::as_bytes);
-        let password =
-            || password.ok_or_else(|| refused("wants a password. Set PGPASSWORD, or put it into the URL"));
-        loop {
-            match connection.exchange().await? {
-                Message::AuthenticationCleartextPassword => {
-                    frontend::password_message(password()?, &mut connection.output)?;
-                }
-                Message::AuthenticationMd5Password(body) => {
-                    let hash = md5_hash(url.user.as_bytes(), password()?, body.salt());
-                    frontend::password_message(hash.as_bytes(), &mut connection.output)?;
-                }
-                Message::AuthenticationSasl(_) => connection.scram(password()?).await?,
-                Message::AuthenticationOk | Message::BackendKeyData(_) => {}
-                Message::ReadyForQuery(_) => return Ok(connection),
-                _ => {
-                    return Err(refused(
-                        "wants an unsupported kind of login. Use scram-sha-256 or cert in pg_hba.conf",
-                    ));
+        // The server applies `options` first, so our settings override them.
+        let options = url.options.as_deref().map(|options| ("options", options));
+        let startup = login.into_iter().chain(options).chain(SETTINGS).chain(setting);
+        frontend::startup_message(startup, &mut connection.output)?;
+        Authentication { url, host, channel }.run(&mut connection).await?;
+        match prepare(&mut connection).await {
+            Ok(is_primary) => Ok(is_primary.then_some(connection)),
+            Err(error @ Error::Temporary(_)) => Err(Failure::Interrupted(error)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn socket(&self, wants_tls: bool) -> Result<(Box<dyn Duplex>, Option<Channel>), Failure> {
+        let failed = |e| broken(&self.host.address(), &e);
+        match self.endpoint {
+            Endpoint::Unix(path) => Ok((Box::new(UnixStream::connect(path).await.map_err(failed)?), None)),
+            Endpoint::Tcp(address) => {
+                let socket = self.url.tcp.connect(*address).await.map_err(failed)?;
+                if wants_tls {
+                    self.url.tls.negotiate(socket, self.host).await
+                } else {
+                    Ok((Box::new(socket), None))
                 }
             }
         }
     }
+}
 
-    async fn scram(&mut self, password: &[u8]) -> Result<()> {
-        let mut scram = ScramSha256::new(password, ChannelBinding::unsupported());
-        frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut self.output)?;
-        let Message::AuthenticationSaslContinue(challenge) = self.exchange().await? else {
-            return Err(Error::protocol("no SCRAM challenge"));
-        };
-        scram.update(challenge.data())?;
-        frontend::sasl_response(scram.message(), &mut self.output)?;
-        let Message::AuthenticationSaslFinal(proof) = self.exchange().await? else {
-            return Err(Error::protocol("no SCRAM proof"));
-        };
-        Ok(scram.finish(proof.data())?)
+/// Waits until the session is ready, and returns whether it is on a primary.
+async fn prepare(connection: &mut Connection) -> Result<bool, Error> {
+    while !matches!(connection.receive().await?, Message::ReadyForQuery(_)) {}
+    let row = connection
+        .query("SELECT pg_is_in_recovery(), current_setting('transaction_timeout', true)")
+        .await?;
+    match row.text(1) {
+        _ if row.is(0) => Ok(false),
+        "" => Ok(true),
+        // Also overrides what a later reload of the server's configuration sets.
+        "0" => connection
+            .query("SET transaction_timeout = 0")
+            .await
+            .map(|_| true),
+        _ => Err(Error::Temporary(format!(
+            "PostgreSQL at {} has a transaction_timeout",
+            connection.address
+        ))),
     }
 }

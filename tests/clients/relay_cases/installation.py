@@ -151,7 +151,7 @@ def test_the_advised_rights_are_enough(t: Fixture) -> None:
 def test_bad_arguments_are_named(t: Fixture) -> None:
     mentions(t.run("install", url=f"{t.url}?sslmod=require", code=2), "sslmod")
     mentions(t.run("install", url=f"{t.url}?sslmode=always", code=2), "verify-full")
-    mentions(t.run("install", url=f"{t.url}?sslmode=require&channel_binding=require", code=2), "channel_binding", "verify-full")
+    mentions(t.run("install", url=f"{t.url}?channel_binding=always", code=2), "channel_binding", "require")
     mentions(t.run("install", url=t.postgres.url("missing"), code=1), "missing")
     mentions(t.run("install", "--allow", "stranger", code=1), "stranger")
     t.name = "it's odd"

@@ -1,0 +1,57 @@
+//! Matches a host against a certificate by libpq's rules, which unlike webpki's also accept the common name.
+
+use std::net::IpAddr;
+
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::x509::AttributeTypeAndValue;
+
+use super::chain::{Flaw, constrains_names};
+
+pub(super) fn check(
+    host: &str,
+    server: &X509Certificate<'_>,
+    issuers: &[X509Certificate<'_>],
+) -> Result<(), Flaw> {
+    let ip = host.parse().ok().map(|ip| match ip {
+        IpAddr::V4(ip) => ip.octets().to_vec(),
+        IpAddr::V6(ip) => ip.octets().to_vec(),
+    });
+    // The common name counts only if no alternative name is of the host's kind.
+    let mut has_kind = false;
+    for name in server
+        .subject_alternative_name()?
+        .iter()
+        .flat_map(|names| &names.value.general_names)
+    {
+        match name {
+            GeneralName::DNSName(pattern) if matches(pattern, host) => return Ok(()),
+            GeneralName::IPAddress(bytes) if ip.as_deref() == Some(bytes) => return Ok(()),
+            GeneralName::DNSName(_) => has_kind |= ip.is_none(),
+            GeneralName::IPAddress(_) => has_kind |= ip.is_some(),
+            GeneralName::Invalid(..) => has_kind = true,
+            _ => {}
+        }
+    }
+    let common = server.subject().iter_common_name().next().filter(|_| !has_kind);
+    match common.map(AttributeTypeAndValue::as_str).transpose()? {
+        Some(name) if matches(name, host) && issuers.iter().any(constrains_names) => Err(Flaw::Unsupported(
+            "under a CA with name constraints, it must have the host in subjectAltName".into(),
+        )),
+        Some(name) if matches(name, host) => Ok(()),
+        _ => Err(Flaw::Invalid(format!(
+            "is not for {host}. Connect by a name that it has, if need be with hostaddr"
+        ))),
+    }
+}
+
+/// A leading `*` stands for exactly one label.
+fn matches(pattern: &str, host: &str) -> bool {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    match (pattern.strip_prefix("*."), relative.split_once('.')) {
+        (Some(domain), Some((label, rest))) => {
+            !label.is_empty() && !domain.is_empty() && domain.eq_ignore_ascii_case(rest)
+        }
+        _ => pattern.eq_ignore_ascii_case(host) || pattern.eq_ignore_ascii_case(relative),
+    }
+}
