@@ -512,6 +512,26 @@ fn a_script_on_all_keys_is_not_starved_by_writes_over_shards() {
 }
 
 #[test]
+fn a_script_on_all_keys_is_not_starved_behind_a_watch() {
+    let nodes = Nodes::start(|text| text);
+    let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";
+    let other = &["INCR", "k#"][..];
+    beside(&nodes, &NODES.map(|node| (node, other)), 1, || {
+        for node in NODES {
+            let mut client = nodes.client(node);
+            for request in [&["WATCH", "quiet"][..], &["MULTI"], &["EVAL", all, "0"]] {
+                call(&mut client, request);
+            }
+            let reply = call(&mut client, &["EXEC"]);
+            assert!(
+                matches!(&reply, Reply::Array(replies) if matches!(replies[..], [Reply::Int(_)])),
+                "at node {node}: {reply:?}"
+            );
+        }
+    });
+}
+
+#[test]
 fn writes_over_shards_are_not_starved_by_scripts_on_all_keys() {
     let nodes = Nodes::start(|text| text);
     let all = "local n = redis.call('dbsize') for i = 1, 1e6 do end redis.call('set', 'size', n) return n";

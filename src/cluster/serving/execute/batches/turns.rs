@@ -136,7 +136,12 @@ impl GroupTurns {
         self.conflicts
             .note_reruns(reruns.count(), if watches { &[] } else { &changed });
         if looks {
-            if watches && changed.is_empty() {
+            // If no key of the run has changed, a watched one has, and the job ends. But a run that has read a whole shard may have lost
+            // against a write to any key.
+            let has_read_all = touched
+                .iter()
+                .any(|condition| matches!(condition, Condition::Whole { .. }));
+            if watches && changed.is_empty() && !has_read_all {
                 return;
             }
             self.fetcher.lagging.note(&changed);
