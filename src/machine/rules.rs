@@ -154,6 +154,8 @@ impl Rules {
     pub(crate) const SEED_PER_REQUEST: Rules = Rules::RELEASE_0_4;
     /// [`Condition::Value`], and a [`Command::Redo`] inside another. All nodes know `BEGIN`. Of the same release as [`Rules::RELEASE_0_4`].
     pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
+    /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes. Of the same release as [`Rules::RELEASE_0_4`].
+    pub(crate) const LEDGERS: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

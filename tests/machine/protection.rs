@@ -272,14 +272,19 @@ fn a_log_of_an_earlier_release_still_flushes_reserved_keys() {
 
 #[test]
 fn a_full_memory_takes_only_short_updates_of_reserved_keys() {
-    for (rules, wanted) in [(Rules::NEWEST, "2"), (Rules::WHOLE_REPLIES, "1")] {
+    for (rules, most, wanted) in [
+        (Rules::NEWEST, 64 << 10, 64 << 10),
+        (Rules::RELEASE_0_3, 128, 128),
+        (Rules::WHOLE_REPLIES, 2, 1),
+    ] {
         let mut talk = Talk::under(SHARD, rules);
         talk.run("MSET {quorate}:k 1 k 1");
-        let long = format!("SET {{quorate}}:k {} XX", "x".repeat(129));
-        for text in ["SET {quorate}:k 2 XX", "SET {quorate}:k 3", &long, "SET k 2 XX"] {
+        let [fits, long] =
+            [most, most + 1].map(|bytes| format!("SET {{quorate}}:k {} XX", "x".repeat(bytes)));
+        for text in [&fits, "SET {quorate}:k 3", &long, "SET k 2 XX"] {
             talk.entry(vec![Request::anonymous(Body::Full), run(text)]);
         }
-        assert_eq!(talk.get("{quorate}:k").as_deref(), Some(wanted));
+        assert_eq!(talk.get("{quorate}:k").map(|value| value.len()), Some(wanted));
         assert_eq!(talk.get("k").as_deref(), Some("1"));
     }
 }

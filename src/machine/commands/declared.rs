@@ -15,9 +15,9 @@ use quorate_base::protection::is_reserved;
 
 /// Whether it gives an existing reserved key a short value. A tool must be able to record its progress when memory is full, or it couldn't
 /// even delete keys.
-fn updates_reserved_key(set: &SetCommand) -> bool {
-    const BYTES_MAX: usize = 128;
-    set.condition == SetCondition::IfPresent && set.value.len() <= BYTES_MAX && is_reserved(split(&set.key).1)
+fn updates_reserved_key(set: &SetCommand, rules: Rules) -> bool {
+    let bytes_max = if rules >= Rules::LEDGERS { 64 << 10 } else { 128 };
+    set.condition == SetCondition::IfPresent && set.value.len() <= bytes_max && is_reserved(split(&set.key).1)
 }
 
 /// How large the reply to a command can be, whatever its keys hold.
@@ -123,7 +123,7 @@ impl Command {
         match self {
             Command::Put { value, .. } => value.is_some(),
             Command::Memcached(memcached) => memcached.grows(),
-            Command::Set(set) if rules >= Rules::PROTECTED_KEYS && updates_reserved_key(set) => false,
+            Command::Set(set) if rules >= Rules::PROTECTED_KEYS && updates_reserved_key(set, rules) => false,
             Command::Redo(redo) => redo.commands.iter().any(|command| command.grows_under(rules)),
             Command::Call(call) if rules >= Rules::ROOM && call.role() == frees => false,
             _ => matches!(self.memory(), Some(Memory::Grows | Memory::Amplifies)),
