@@ -338,7 +338,7 @@ groups:
           severity: page
         annotations:
           summary: "The replication slot {{ $labels.name }} retains {{ $value | humanize1024 }}B of WAL"
-          description: "At max_slot_wal_keep_size, PostgreSQL invalidates the slot and waiting commands are lost. Without that limit, its disk fills."
+          description: "At max_slot_wal_keep_size, PostgreSQL invalidates the slot, and waiting commits lose their exact order. Without that limit, its disk fills."
           runbook: docs/runbook.md#sql-commits-dont-arrive
 
       - alert: QuoratePostgresDeadLetters
@@ -349,6 +349,25 @@ groups:
           summary: "The relay {{ $labels.name }} has {{ $value }} dead letters"
           description: "These transactions have committed in PostgreSQL, but their commands have failed in the cluster."
           runbook: docs/postgres.md#dead-letters
+
+      - alert: QuoratePostgresRewound
+        expr: time() - max by (job, name) (quorate_relay_last_rewind_timestamp_seconds > 0) < 3600
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The database of the relay {{ $labels.name }} is at an earlier state"
+          description: "It was restored, or has failed over to a standby that was behind. The cluster may have jobs and values of lost rows."
+          runbook: docs/postgres.md#failovers-dumps-and-lost-slots
+
+      - alert: QuoratePostgresOutboxLarge
+        expr: max by (job, name) (quorate_relay_outbox_bytes) > 4 * 1024 * 1024 * 1024
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "The outbox of the relay {{ $labels.name }} takes {{ $value | humanize1024 }}B"
+          description: "A relay is behind or gone, or an open transaction holds up the vacuum."
+          runbook: docs/runbook.md#sql-commits-dont-arrive
 
       - alert: QuorateClientsRefused
         expr: rate(quorate_client_connections_refused_total[5m]) > 0

@@ -63,6 +63,23 @@ fn parse(address: &str) -> Result<(bool, Option<&str>, &str), String> {
     Ok((is_by_tls, user, host.trim_end_matches('/')))
 }
 
+/// For a command that would otherwise retry a wrong address for ever.
+///
+/// # Errors
+/// Text for the user.
+pub fn require_ports(addresses: &[String]) -> Result<(), String> {
+    let has_port = |address: &&String| {
+        let parts = address.rsplit_once(':');
+        parts.is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0))
+    };
+    match addresses.iter().find(|address| !has_port(address)) {
+        Some(wrong) => Err(format!(
+            "--addr: {wrong:?} is no address of a node: write HOST:PORT"
+        )),
+        None => Ok(()),
+    }
+}
+
 pub fn explain(error: &FileError) -> String {
     format!("{error}. Pass the CA certificate with --cacert")
 }
@@ -113,17 +130,7 @@ impl AddressOptions {
             );
         }
         let (way, _, tls) = self.way()?;
-        let has_port = |address: &&String| {
-            let parts = address.rsplit_once(':');
-            parts.is_some_and(|(host, port)| {
-                !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port > 0)
-            })
-        };
-        if let Some(wrong) = way.addresses.iter().find(|address| !has_port(address)) {
-            return Err(format!(
-                "--addr: {wrong:?} is no address of a node: write HOST:PORT"
-            ));
-        }
+        require_ports(&way.addresses)?;
         Ok((way.addresses, tls))
     }
 

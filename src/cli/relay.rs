@@ -1,12 +1,13 @@
-//! `quorate relay`: runs, installs, resumes or uninstalls the relay from PostgreSQL.
+//! `quorate relay`: runs and administers the relay from PostgreSQL.
 
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use quorate::client::{Client, Options};
-use quorate_relay::{Error, Name, Relay, Url, client_options};
+use quorate_relay::{Error, Name, Relay, Retry, Url, client_options, migration};
 use tokio::signal::unix::{SignalKind, signal};
 
+use super::addresses::require_ports;
 use super::nodes::{NodeOptions, Nodes, is_refused_login};
 use super::out;
 
@@ -38,10 +39,50 @@ enum What {
         #[arg(long, value_name = "ROLE")]
         allow: Vec<String>,
     },
-    /// Accept the loss after a gap or a lost slot, so that the relay can run again. Changes nothing if there is none.
+    /// Print the SQL of the schema `quorate`, for a migration. Needs no database and no cluster.
+    Sql {
+        /// Let this PostgreSQL role emit commands and add rules; may be repeated.
+        #[arg(long, value_name = "ROLE")]
+        allow: Vec<String>,
+    },
+    /// Show the commits that wait, what holds them up, and those that are skipped. Needs no cluster.
+    Status,
+    /// Let later commits pass one that holds them up. It stays in the outbox until `retry`.
+    Skip {
+        /// Its transaction, as `status` shows it.
+        #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(..1 << 63))]
+        xid: u64,
+    },
+    /// Send a skipped commit or a dead letter again.
+    Retry(Retried),
+    /// Accept the loss after a gap, as when the cluster was restored, so that the relay can run again. Changes nothing if there is none.
     Resume,
     /// Drop the slot, the schema with its triggers, and the position in the cluster. Dead letters stay.
     Uninstall,
+}
+
+#[derive(Debug, Args)]
+#[group(required = true, multiple = false)]
+struct Retried {
+    /// The transaction of a skipped commit, as `status` shows it.
+    #[arg(long, value_name = "ID", value_parser = clap::value_parser!(u64).range(..1 << 63))]
+    xid: Option<u64>,
+    /// A dead letter's id in its stream, such as 1700000000000-0. The letter is deleted if its commands succeed.
+    #[arg(long, value_name = "ID", value_parser = letter_id)]
+    letter: Option<String>,
+    /// All dead letters, from the oldest, and all skipped commits.
+    #[arg(long)]
+    all: bool,
+}
+
+fn letter_id(text: &str) -> Result<String, &'static str> {
+    let is_number = |part: &str| part.parse::<u64>().is_ok();
+    let is_id = text
+        .split_once('-')
+        .is_some_and(|(time, serial)| is_number(time) && is_number(serial));
+    is_id
+        .then(|| text.into())
+        .ok_or("write two numbers with a hyphen, as XRANGE shows them")
 }
 
 pub fn run(options: &RelayOptions) -> ExitCode {
@@ -49,6 +90,11 @@ pub fn run(options: &RelayOptions) -> ExitCode {
 }
 
 fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
+    if let Some(What::Sql { allow }) = &options.what {
+        return out::print(&migration(allow))
+            .then_some(())
+            .ok_or(ExitCode::FAILURE);
+    }
     // A variable that isn't UTF-8 must not count as absent: it may ask for a check of the server.
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
     // Not parsed by clap, whose errors would quote the password.
@@ -65,9 +111,13 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
         name: options.name.clone(),
     };
     let (nodes, runtime) = (options.nodes.nodes()?, super::runtime()?);
+    require_ports(&nodes.addresses).map_err(|why| {
+        out::error(why);
+        ExitCode::from(2)
+    })?;
     let ended = match &options.what {
         Some(what) => runtime
-            .block_on(set_up(options, &relay, &nodes, what))
+            .block_on(Box::pin(set_up(options, &relay, &nodes, what)))
             .map(|text| out::print(&(text + "\n"))),
         None => {
             super::ignore_hangups()?;
@@ -83,11 +133,22 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
 }
 
 async fn set_up(options: &RelayOptions, relay: &Relay, nodes: &Nodes, what: &What) -> Result<String, Error> {
-    let client = connect(options, nodes, Options::default()).await?;
+    let client = async || connect(options, nodes, Options::default()).await;
     match what {
-        What::Install { allow } => relay.install(client, allow).await,
-        What::Resume => relay.resume(client).await,
-        What::Uninstall => relay.uninstall(client).await,
+        What::Install { allow } => relay.install(client().await?, allow).await,
+        What::Sql { allow } => Ok(migration(allow)),
+        What::Status => relay.status().await,
+        What::Skip { xid } => relay.skip(*xid).await,
+        What::Retry(Retried { xid, letter, .. }) => {
+            let what = xid.map(Retry::Skipped).or(letter.clone().map(Retry::Letter));
+            relay
+                .retry(&what.unwrap_or(Retry::All), async || {
+                    connect(options, nodes, client_options()).await
+                })
+                .await
+        }
+        What::Resume => relay.resume(client().await?).await,
+        What::Uninstall => relay.uninstall(client().await?).await,
     }
 }
 

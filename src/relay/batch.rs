@@ -1,67 +1,98 @@
 //! Turns commits into the commands of one transaction of the cluster.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
-use bytes::Bytes;
-use serde_json::{Value, json};
+use std::collections::BTreeMap;
 
-use crate::Name;
+use bytes::Bytes;
+
 use crate::commit::{Commit, Kind, Message};
-use crate::position::Position;
+use crate::ledger::{Id, Ledger};
+use crate::wal::Timestamp;
+use crate::{Name, letter};
 
 const RECEIPT_SECONDS: &str = "60";
-/// Commands up to this size are whole in a dead letter. JSON can take six times as much, which still fits into one argument.
-const LETTER_BYTES_MAX: usize = 10 << 20;
-/// What is kept of larger ones: so many commands, arguments of each, and bytes of each argument.
-const CUT_TO: usize = 64;
 
 /// A transaction that applies its commands and stores `next`, provided that `expected` is stored.
 #[derive(Debug, Clone)]
 pub(crate) struct Batch {
-    expected: Position,
-    pub next: Position,
+    expected: Ledger,
+    pub next: Ledger,
     /// Whole commands, each with the kind of the message that has caused it.
     pub commands: Vec<Message>,
-    /// How many commits and chunks it has.
+    /// How many commits and chunks of the queue it stands for.
     pub count: usize,
     pub size: usize,
+    /// The commits that it applies or makes dead letters, each with the time of its first row.
+    pub applied: BTreeMap<Id, Timestamp>,
+    /// Those of them that have failed.
+    pub dead: Vec<Id>,
+    /// Failed commits that don't fit into a dead letter, with the reasons. They stay in the outbox, as skipped.
+    pub to_skip: Vec<(Id, String)>,
 }
 
 impl Batch {
-    pub(crate) fn new(expected: Position, timeline: u32) -> Batch {
+    pub(crate) fn new(expected: Ledger) -> Batch {
         Batch {
+            next: expected.clone(),
             expected,
-            next: Position { timeline, ..expected },
             commands: Vec::new(),
             count: 0,
             size: 0,
+            applied: BTreeMap::new(),
+            dead: Vec::new(),
+            to_skip: Vec::new(),
         }
     }
 
-    /// Whether it may be applied to a cluster with this position. Of two batches with the same commit, only one ever may.
-    pub(crate) fn follows(&self, stored: Option<Position>) -> bool {
-        stored == Some(self.expected) || mutant!(Unconditional)
+    /// Whether it may be applied to a cluster with this ledger. Of two batches with the same commit, only one ever may.
+    pub(crate) fn follows(&self, stored: Option<&Ledger>) -> bool {
+        stored == Some(&self.expected) || mutant!(Unconditional)
     }
 
-    pub(crate) fn add(&mut self, commit: &Commit, name: &Name) {
+    /// Whether it needn't be sent.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_empty() && self.applied.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, commit: &Commit, is_skipped: bool, name: &Name) {
         self.count += 1;
+        // A commit can be in the queue twice: from the slot, and from a search of the outbox.
+        let is_repeated = self.expected.has(commit.id) || self.applied.contains_key(&commit.id);
+        let Some((lsn, time)) = commit.rows.filter(|_| !is_repeated || mutant!(NoSkipping)) else {
+            return;
+        };
         self.size += commit.size;
-        if !(commit.is_chunk() && mutant!(ChunksUncounted)) {
-            (self.next.lsn, self.next.ahead) = commit.progress;
-        }
-        self.next.time = self.next.time.max(commit.header.time);
         for message in &commit.messages {
             match message.kind {
+                Kind::Command | Kind::Receipt if is_skipped => {}
                 Kind::Command if commit.failure.is_some() => {}
                 Kind::Command => self.commands.push(message.clone()),
                 Kind::Receipt => self.add_receipt(message, commit.failure.as_deref()),
                 _ if commit.failure.is_some() && mutant!(FailureKeepsCache) => {}
-                // The rows have changed, whether the commands fail or not.
+                // The rows have changed, whatever becomes of the commands.
                 Kind::Invalidation | Kind::OrderedInvalidation => self.add_deletion(message),
             }
         }
-        if let Some(reason) = &commit.failure {
-            self.push(Kind::Command, 0, dead_letter(commit, reason, name));
+        if commit.is_chunk || is_skipped && !mutant!(SkippedIsApplied) {
+            return;
         }
+        if let Some(reason) = &commit.failure {
+            let is_whole = !commit.is_partial || mutant!(PartialLetters);
+            let Some(commands) = is_whole.then(|| letter::encode(&commit.messages)).flatten() else {
+                return self.to_skip.push((commit.id, reason.clone()));
+            };
+            let (key, lsn, xid) = (
+                name.dead_letters_key(),
+                lsn.to_string(),
+                commit.id.xid.to_string(),
+            );
+            let words = [
+                "XADD", &key, "*", "lsn", &lsn, "xid", &xid, "reason", reason, "commands",
+            ];
+            let words = words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes()));
+            self.push(Kind::Command, 0, words.chain([commands]).collect());
+            self.dead.push(commit.id);
+        }
+        self.applied.insert(commit.id, time);
     }
 
     fn push(&mut self, kind: Kind, database: u32, words: Vec<Bytes>) {
@@ -94,37 +125,4 @@ impl Batch {
             self.push(Kind::Receipt, message.database, words);
         }
     }
-}
-
-fn dead_letter(commit: &Commit, reason: &str, name: &Name) -> Vec<Bytes> {
-    let commands = || {
-        commit
-            .messages
-            .iter()
-            .filter(|message| message.kind == Kind::Command)
-    };
-    let is_cut = commit.is_oversized || commands().map(Message::size).sum::<usize>() > LETTER_BYTES_MAX;
-    let most = if is_cut { CUT_TO } else { usize::MAX };
-    let word = |word: &Bytes| {
-        let kept = &word[..word.len().min(most)];
-        str::from_utf8(kept).map_or_else(|_| json!({"base64": BASE64_STANDARD.encode(kept)}), Value::from)
-    };
-    let command = |message: &Message| {
-        let words: Value = message.words.iter().take(most).map(word).collect();
-        json!({"database": message.database, "command": words})
-    };
-    let fields = [
-        ("lsn", commit.header.lsn.to_string()),
-        ("xid", commit.header.xid.to_string()),
-        ("reason", reason.into()),
-        (
-            "commands",
-            commands().take(most).map(command).collect::<Value>().to_string(),
-        ),
-    ];
-    let mut words: Vec<Bytes> = vec!["XADD".into(), name.dead_letters_key().into(), "*".into()];
-    for (field, value) in fields.into_iter().chain(is_cut.then(|| ("cut", "1".into()))) {
-        words.extend([field.into(), value.into()]);
-    }
-    words
 }

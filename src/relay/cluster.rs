@@ -1,18 +1,19 @@
-//! Reads the position from the cluster, sends batches, and tells a failed command from an outage.
+//! Reads the ledger from the cluster, sends batches, and tells a failed command from an outage.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_base::ErrorKind;
 use quorate_client::{Client, Error as ClientError, Options, Request, Transaction};
 use tokio::time::timeout;
 
 use crate::Name;
 use crate::batch::Batch;
-use crate::commit::Kind;
+use crate::commit::{Kind, Message};
 use crate::error::{Error, Result};
-use crate::position::Position;
+use crate::ledger::Ledger;
 use crate::queue::Outcome;
 
 /// A little more than a node takes to give up a request. A batch gets another second for each MiB.
@@ -29,6 +30,9 @@ pub fn client_options() -> Options {
         conflict_tries: 1,
     }
 }
+
+/// An entry of the stream of dead letters: its id and its fields.
+pub(crate) type Letter = (String, BTreeMap<String, Bytes>);
 
 pub(crate) struct Cluster {
     client: Client,
@@ -61,17 +65,14 @@ impl Cluster {
         }
     }
 
-    pub(crate) async fn position(&self) -> Result<Option<Position>> {
-        let key = self.name.position_key();
-        let unreadable = || {
-            Error::Fatal(format!(
-                "the position in {key} is unreadable. Find out what has overwritten it, delete it, and run `quorate relay resume`"
-            ))
-        };
-        let value = ask(&key, self.client.get(&key)).await?;
-        value
-            .map(|value| Position::parse(&value).ok_or_else(unreadable))
-            .transpose()
+    /// The value of the ledger's key. Version 0.3 has a position there.
+    pub(crate) async fn stored(&self) -> Result<Option<Bytes>> {
+        let key = self.name.ledger_key();
+        ask(&key, self.client.get(&key)).await
+    }
+
+    pub(crate) async fn ledger(&self) -> Result<Option<Ledger>> {
+        Ok(self.stored().await?.as_deref().and_then(Ledger::parse))
     }
 
     pub(crate) async fn dead_letters(&self) -> Result<u64> {
@@ -79,11 +80,11 @@ impl Cluster {
         ask(&key, self.client.call(Request::read("XLEN").key(&key))).await
     }
 
-    /// Stores or deletes the position, unless it has changed.
-    pub(crate) async fn replace(&self, expected: Option<Position>, next: Option<Position>) -> Result<()> {
-        let key = &self.name.position_key();
+    /// Stores or deletes the ledger, unless the key has changed.
+    pub(crate) async fn replace(&self, expected: Option<&Bytes>, next: Option<&Ledger>) -> Result<()> {
+        let key = &self.name.ledger_key();
         let body = |mut tx: Transaction| async move {
-            if tx.get(key).await?.as_deref().and_then(Position::parse) != expected {
+            if tx.get(key).await?.as_ref() != expected {
                 return tx.abort("the position has changed meanwhile. Run this command again");
             }
             tx.strict();
@@ -94,6 +95,37 @@ impl Cluster {
             tx.commit(())
         };
         ask(key, self.client.transaction(body)).await
+    }
+
+    /// The first dead letter in a range of `XRANGE`.
+    pub(crate) async fn letter(&self, start: &str, end: &str) -> Result<Option<Letter>> {
+        let key = self.name.dead_letters_key();
+        let request = Request::read("XRANGE")
+            .key(&key)
+            .arg(start)
+            .arg(end)
+            .arg("COUNT")
+            .arg(1);
+        let mut letters: Vec<Letter> = ask(&key, self.client.call(request)).await?;
+        Ok(letters.pop())
+    }
+
+    /// Runs the commands of a dead letter and deletes it, in one transaction. `Moved` says that the letter is gone.
+    pub(crate) async fn send_letter(&self, id: &str, commands: &[Message]) -> Outcome {
+        let key = &self.name.dead_letters_key();
+        let body = |mut tx: Transaction| async move {
+            let found: Vec<Letter> = tx.read(Request::read("XRANGE").key(key).arg(id).arg(id)).await?;
+            if found.is_empty() {
+                return tx.commit(Outcome::Moved(None));
+            }
+            queue(&mut tx, commands.iter());
+            tx.command(["XDEL", key, id]);
+            tx.commit(Outcome::Applied)
+        };
+        self.client
+            .transaction(body)
+            .await
+            .unwrap_or_else(|e| outcome_of(&e))
     }
 
     pub(crate) async fn apply(&mut self, batch: &Batch) -> Outcome {
@@ -135,36 +167,41 @@ impl Cluster {
     }
 
     async fn transact(&self, batch: &Batch) -> Outcome {
-        let (key, found) = (&self.name.position_key(), &Cell::new(None));
+        let (key, found) = (&self.name.ledger_key(), &RefCell::new(None));
         let body = |mut tx: Transaction| async move {
-            let stored = tx.get(key).await?.as_deref().and_then(Position::parse);
-            found.set(Some(stored));
-            if !batch.follows(stored) {
-                return tx.abort("the position has moved");
+            let stored = tx.get(key).await?.as_deref().and_then(Ledger::parse);
+            let follows = batch.follows(stored.as_ref());
+            found.replace(Some(stored));
+            if !follows {
+                return tx.abort("the ledger has changed");
             }
-            tx.strict();
-            let mut selected = 0;
-            for command in &batch.commands {
-                // A database that doesn't exist has no stale keys, and nobody waits in it.
-                if command.kind == Kind::Command || self.databases[&command.database] {
-                    select(&mut tx, &mut selected, command.database);
-                    tx.command(&command.words);
-                }
-            }
-            // Last, so that no command can overwrite the position, and the connection returns to the pool in database 0.
-            select(&mut tx, &mut selected, 0);
-            // With XX, this works in a full memory, so that deletions go on and PostgreSQL can free its WAL.
+            // A database that doesn't exist has no stale keys, and nobody waits in it.
+            let matters =
+                |command: &&Message| command.kind == Kind::Command || self.databases[&command.database];
+            queue(&mut tx, batch.commands.iter().filter(matters));
+            // Last, so that no command can overwrite the ledger. With XX, this works in a full memory, so that deletions go on.
             tx.command(["SET", key, &batch.next.to_string(), "XX"]);
             tx.commit(())
         };
-        match (self.client.transaction(body).await, found.get()) {
+        match (self.client.transaction(body).await, found.take()) {
             (Ok(()), _) => Outcome::Applied,
             // No command was sent, so none is to blame.
             (Err(e), None) => Outcome::Unsure(e.to_string()),
-            (Err(_), Some(stored)) if !batch.follows(stored) => Outcome::Moved(stored),
+            (Err(_), Some(stored)) if !batch.follows(stored.as_ref()) => Outcome::Moved(stored),
             (Err(e), Some(_)) => outcome_of(&e),
         }
     }
+}
+
+/// Adds commands that take effect together or not at all. The connection is in database 0 after them, as its pool expects.
+fn queue<'a>(tx: &mut Transaction, commands: impl Iterator<Item = &'a Message>) {
+    tx.strict();
+    let mut selected = 0;
+    for command in commands {
+        select(tx, &mut selected, command.database);
+        tx.command(&command.words);
+    }
+    select(tx, &mut selected, 0);
 }
 
 fn select(tx: &mut Transaction, selected: &mut u32, database: u32) {
@@ -185,7 +222,7 @@ fn outcome_of(error: &ClientError) -> Outcome {
             } else if let Some(line) = why.strip_prefix("Transaction discarded because of: ") {
                 outcome_of_reply(None, line)
             } else {
-                Outcome::Unsure(error.to_string())
+                Outcome::Aborted(error.to_string())
             }
         }
         _ if *error == ClientError::OutOfMemory || error.is_disk_full() => Outcome::Full(error.to_string()),
@@ -231,7 +268,7 @@ mod tests {
             (of("eval", &ClientError::OutOfMemory.to_string()), "Full"),
             (aborted("Transaction discarded because of: OOM x"), "Full"),
             (ClientError::disk_full("x"), "Full"),
-            (aborted("its keys kept changing"), "Unsure"),
+            (aborted("its keys kept changing"), "Aborted"),
             (
                 aborted("Transaction discarded because of: CLUSTERDOWN x"),
                 "Unsure",

@@ -1,4 +1,4 @@
-//! Collects the messages of one SQL transaction, in bounded memory.
+//! Collects the rows of one SQL transaction, in bounded memory.
 
 use std::collections::HashSet;
 
@@ -6,7 +6,8 @@ use bytes::Bytes;
 use quorate_base::limits::{KEY_BYTES_MAX, TXN_COMMAND_BYTES, TXN_MEMORY_BYTES_MAX};
 
 use crate::KEYS;
-use crate::position::{Lsn, Timestamp};
+use crate::ledger::Id;
+use crate::wal::{Lsn, Timestamp};
 
 /// Invalidations go ahead of their commit in chunks of this size: about 10,000 keys.
 pub(crate) const CHUNK_BYTES: usize = 6 << 20;
@@ -25,6 +26,18 @@ pub(crate) enum Kind {
     Receipt,
 }
 
+impl Kind {
+    /// By its letter in the outbox.
+    pub(crate) fn of(letter: &[u8]) -> Option<Kind> {
+        match letter {
+            b"c" => Some(Kind::Command),
+            b"i" => Some(Kind::Invalidation),
+            b"r" => Some(Kind::Receipt),
+            _ => None,
+        }
+    }
+}
+
 /// What one call of `quorate.send` has written.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Message {
@@ -35,7 +48,7 @@ pub(crate) struct Message {
 }
 
 impl Message {
-    /// Roughly the memory that it takes, here and in a node.
+    /// Roughly the memory that it takes, here and in a node. `quorate.send` computes the same.
     pub(crate) fn size(&self) -> usize {
         TXN_COMMAND_BYTES
             + self
@@ -53,52 +66,41 @@ impl Message {
     }
 }
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Header {
-    /// Where the commit record begins.
+/// A row of the outbox.
+#[derive(Debug, Clone)]
+pub(crate) struct Entry {
     pub lsn: Lsn,
     pub time: Timestamp,
-    pub xid: u32,
-}
-
-/// What a slot delivers. Transactions come one after the other, and only when they have committed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Event {
-    Begin(Header),
-    Message(Message),
-    /// A command that was too large to be read.
-    Oversized,
-    /// With the end of the commit record.
-    Commit(Lsn),
-    /// How far PostgreSQL has read its WAL.
-    Progress(Lsn),
+    /// `None` if it is too large or malformed, which no row of `quorate.send` is.
+    pub message: Option<Message>,
 }
 
 /// A SQL transaction, or a chunk of its invalidations.
 #[derive(Debug, Default)]
 pub(crate) struct Commit {
-    pub header: Header,
-    /// The [`Position::progress`](crate::position::Position::progress) once it is applied.
-    pub progress: (Lsn, u64),
+    pub id: Id,
+    /// Where its last row is, and when the first was written. `None` if it has no rows.
+    pub rows: Option<(Lsn, Timestamp)>,
     pub messages: Vec<Message>,
     pub size: usize,
+    pub is_chunk: bool,
     /// Why its commands go to the dead letters.
     pub failure: Option<String>,
-    /// Whether some of its commands were dropped.
-    pub is_oversized: bool,
+    /// Whether some of its commands are only in the outbox.
+    pub is_partial: bool,
 }
 
 impl Commit {
-    pub(crate) fn is_chunk(&self) -> bool {
-        self.progress.0 == self.header.lsn
-    }
-
     pub(crate) fn has_commands(&self) -> bool {
         self.messages.iter().any(|message| message.kind == Kind::Command)
     }
+
+    pub(crate) fn has_one_of(&self, commands: &str) -> bool {
+        self.messages.iter().any(|message| message.is_one_of(commands))
+    }
 }
 
-/// A transaction whose messages are still arriving.
+/// A transaction whose rows are still being read.
 #[derive(Default)]
 pub(crate) struct Collector {
     commit: Commit,
@@ -106,26 +108,36 @@ pub(crate) struct Collector {
     named: HashSet<(u32, Bytes)>,
     /// The part of its size that may go ahead.
     chunk_size: usize,
-    /// Its invalidations so far that may go ahead.
-    ahead: u64,
     receipts: usize,
 }
 
 impl Collector {
-    pub(crate) fn new(header: Header) -> Collector {
+    pub(crate) fn new(id: Id) -> Collector {
         let mut collector = Collector::default();
-        collector.commit.header = header;
+        collector.commit.id = id;
         collector
+    }
+
+    /// Where the last row so far is.
+    pub(crate) fn last(&self) -> Lsn {
+        self.commit.rows.unwrap_or_default().0
+    }
+
+    pub(crate) fn read(&mut self, entry: Entry) {
+        self.commit.rows.get_or_insert((entry.lsn, entry.time)).0 = entry.lsn;
+        match entry.message {
+            Some(message) => self.add(message),
+            None => self.leave_out("one of its rows in quorate.outbox is too large or malformed".into()),
+        }
     }
 
     pub(crate) fn add(&mut self, mut message: Message) {
         let (size, database) = (message.size(), message.database);
         match message.kind {
             Kind::Command => {
-                if self.commit.is_oversized
-                    || self.commit.size - self.chunk_size + size > TXN_MEMORY_BYTES_MAX
+                if self.commit.is_partial || self.commit.size - self.chunk_size + size > TXN_MEMORY_BYTES_MAX
                 {
-                    return self.overflow();
+                    return self.leave_out(format!("the commands are too large for one transaction, whose limit is {TXN_MEMORY_BYTES_MAX} bytes of memory"));
                 }
                 if message.is_one_of(FORBIDDEN) {
                     self.fail(format!(
@@ -154,7 +166,6 @@ impl Collector {
                     message.kind = Kind::OrderedInvalidation;
                 } else {
                     self.chunk_size += size;
-                    self.ahead += 1;
                 }
             }
         }
@@ -166,32 +177,32 @@ impl Collector {
         self.commit.failure.get_or_insert(why);
     }
 
-    pub(crate) fn overflow(&mut self) {
-        self.commit.is_oversized = true;
+    fn leave_out(&mut self, why: String) {
+        self.commit.is_partial = true;
         self.named.clear();
-        self.fail(format!("the commands are too large for one transaction, whose limit is {TXN_MEMORY_BYTES_MAX} bytes of memory"));
+        self.fail(why);
     }
 
-    /// Takes the invalidations out, if they have reached this size. Cache keys may vanish at any time, so they needn't wait for the rest.
+    /// Takes the invalidations out, if they have reached this size or the rest needs their room. Cache keys may vanish at any time, so they
+    /// needn't wait for the rest, and may be deleted again after a crash.
     pub(crate) fn take_chunk(&mut self, size: usize) -> Option<Commit> {
-        if self.chunk_size < size {
+        if self.chunk_size == 0 || self.chunk_size < size && self.commit.size < TXN_MEMORY_BYTES_MAX / 2 {
             return None;
         }
         self.commit.size -= self.chunk_size;
         let goes_ahead =
             |message: &mut Message| message.kind == Kind::Invalidation || mutant!(CommandsInChunks);
         Some(Commit {
-            header: self.commit.header,
-            progress: (self.commit.header.lsn, self.ahead),
+            id: self.commit.id,
+            rows: self.commit.rows,
+            is_chunk: true,
             messages: self.commit.messages.extract_if(.., goes_ahead).collect(),
             size: std::mem::take(&mut self.chunk_size),
             ..Commit::default()
         })
     }
 
-    /// `None` if there is nothing to apply.
-    pub(crate) fn finish(mut self, end: Lsn) -> Option<Commit> {
-        self.commit.progress = (end, 0);
-        Some(self.commit).filter(|commit| !commit.messages.is_empty() || commit.failure.is_some())
+    pub(crate) fn finish(self) -> Commit {
+        self.commit
     }
 }

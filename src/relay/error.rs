@@ -10,7 +10,7 @@ pub enum Error {
     /// A wrong password, certificate or permission. It ends a relay that is starting. One that has worked before tries again.
     #[error("{0}")]
     Refused(String),
-    /// The slot doesn't continue where the cluster is.
+    /// The cluster lacks commits that PostgreSQL no longer has, or belongs to another database.
     #[error("{0}. To accept the loss and go on, run `quorate relay resume` with the same options")]
     Gap(String),
     #[error("{0}")]

@@ -1,28 +1,88 @@
--- The SQL side of the relay. `quorate relay install` runs this in one transaction, also over an earlier installation.
+-- The SQL side of Quorate's relay. Run it in one transaction, also over an earlier version. It needs no replication slot and no cluster.
 
-CREATE SCHEMA IF NOT EXISTS quorate;
-
--- The relays whose installation was completed.
-CREATE TABLE IF NOT EXISTS quorate.relays (name text PRIMARY KEY);
-
--- Any role may call pg_logical_emit_message, so the relay accepts only messages with this prefix.
-CREATE TABLE IF NOT EXISTS quorate.secret (prefix text PRIMARY KEY);
-INSERT INTO quorate.secret SELECT 'quorate:' || gen_random_uuid() WHERE NOT EXISTS (SELECT FROM quorate.secret);
-
--- pgoutput needs a publication, which must be older than the slot.
 DO $$
 BEGIN
-    IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'quorate') THEN
-        CREATE PUBLICATION quorate;
+    -- With IF NOT EXISTS, the schema's owner would still need the right to create one.
+    IF to_regnamespace('quorate') IS NULL THEN
+        CREATE SCHEMA quorate;
+    END IF;
+    -- Version 0.3 lists its relays there. They would ignore the outbox.
+    IF to_regclass('quorate.relays') IS NOT NULL AND to_regclass('quorate.outbox') IS NULL
+        AND current_setting('quorate.is_upgrade', true) IS DISTINCT FROM 'on' THEN
+        IF EXISTS (SELECT FROM quorate.relays) THEN
+            RAISE object_not_in_prerequisite_state USING
+                MESSAGE = 'quorate: this database has a relay of version 0.3. Run `quorate relay install` of this version first';
+        END IF;
     END IF;
 END $$;
 
--- Writes a message for postgres/stream.rs: the kind (command, invalidation or receipt), the database, the number of words, and each word
--- behind its length. It runs with the rights and the search path of the functions below.
+-- What transactions have emitted. The relay deletes rows once the cluster has them.
+CREATE TABLE IF NOT EXISTS quorate.outbox (
+    -- These two name the transaction.
+    era bigint NOT NULL,
+    xid bigint NOT NULL,
+    -- Orders the rows. Unlike a sequence, it is never set back by loading a dump.
+    lsn pg_lsn NOT NULL,
+    emitted_at timestamptz NOT NULL,
+    database int NOT NULL,
+    -- The bytes of the words, plus their overhead in the cluster.
+    size int NOT NULL,
+    -- c for a command, i for the key of an invalidation, r for the key of a receipt.
+    kind text NOT NULL,
+    words bytea[] NOT NULL,
+    PRIMARY KEY (era, xid, lsn)
+) WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 1000, autovacuum_vacuum_cost_delay = 0);
+
+-- One row for each name of a relay. A row of the outbox stays until all of them have applied it.
+CREATE TABLE IF NOT EXISTS quorate.progress (
+    name text PRIMARY KEY,
+    -- The cluster's ledger has it too, so that no other database can use that.
+    id text NOT NULL,
+    -- A recent copy of the ledger.
+    version bigint NOT NULL DEFAULT 0,
+    ledger text,
+    -- Whether the outbox may have commits that are older than the slot.
+    is_slot_new boolean NOT NULL DEFAULT false,
+    -- Which commit holds up the others, and why.
+    obstacle text
+);
+
+-- Commits that a relay passes over. Their rows stay in the outbox.
+CREATE TABLE IF NOT EXISTS quorate.skipped (relay text, era bigint, xid bigint, reason text NOT NULL, PRIMARY KEY (relay, era, xid));
+
+CREATE TABLE IF NOT EXISTS quorate.secret (prefix text);
+COMMENT ON TABLE quorate.secret IS 'Unused. Test setups that were written for Quorate 0.3 insert a row.';
+
+-- A data-only dump must not add relays to a database that has its own: the outbox would wait for them for ever. Since this function is
+-- stable, it doesn't see the rows of the statement that it runs in.
+CREATE OR REPLACE FUNCTION quorate.keep_own_relays() RETURNS trigger
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN CASE WHEN NEW.ledger IS NULL OR NOT EXISTS (SELECT FROM quorate.progress) THEN NEW END;
+END $$;
+CREATE OR REPLACE TRIGGER keep_own_relays BEFORE INSERT ON quorate.progress FOR EACH ROW EXECUTE FUNCTION quorate.keep_own_relays();
+
+-- Transaction ids are used again after a failover or a restore. But those start another server or make another table, which changes this.
+CREATE OR REPLACE FUNCTION quorate.era() RETURNS bigint
+LANGUAGE sql STABLE AS $$
+    SELECT (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::bigint + 'quorate.outbox'::regclass::oid::bigint
+$$;
+
+-- Adds a row to the outbox. It runs with the rights and the search path of the functions below.
 CREATE OR REPLACE FUNCTION quorate.send(kind bytea, database int, words bytea[]) RETURNS void
 LANGUAGE plpgsql AS $$
 DECLARE
-    secret_prefix text;
+    -- One transaction of the cluster holds 80 MiB, of which nine tenths may be words. The relay needs a little for itself.
+    emitted_max CONSTANT bigint := 83820544;
+    value_max CONSTANT int := 64 << 20;
+    words_max CONSTANT int := 1 << 21;
+    -- Like the rows, this setting is undone by a rollback to a savepoint.
+    emitted bigint := nullif(current_setting('quorate.emitted', true), '');
+    -- The binary form of an array has a header of 20 bytes, and a length in front of each element.
+    bytes bigint := octet_length(array_send(words)) - 20 - 4 * cardinality(words);
+    size bigint := 512 + 32 * cardinality(words) + bytes;
+    xid bigint := pg_current_xact_id()::text;
+    ignored text;
 BEGIN
     IF database IS NULL OR database NOT BETWEEN 0 AND 16383 THEN
         RAISE invalid_parameter_value USING MESSAGE = 'quorate: the database must be a number from 0 to 16383';
@@ -31,16 +91,24 @@ BEGIN
     ELSIF array_position(words, NULL) IS NOT NULL THEN
         RAISE null_value_not_allowed USING
             MESSAGE = format('quorate: word %s of the command is NULL. Use coalesce() for a default', array_position(words, NULL));
+    ELSIF kind = 'c' AND size > value_max THEN
+        IF cardinality(words) > words_max OR (SELECT max(length(word)) FROM unnest(words) word) > value_max THEN
+            RAISE program_limit_exceeded USING MESSAGE = format('quorate: a command may have %s words, each of 64 MiB', words_max);
+        END IF;
     END IF;
-    SELECT prefix INTO secret_prefix FROM quorate.secret;
-    IF NOT FOUND THEN
-        RAISE object_not_in_prerequisite_state USING
-            MESSAGE = 'quorate: the table quorate.secret is empty, as after loading a schema without its data. Run `quorate relay install`',
-            HINT = 'To discard commands in a test database without a relay, run: INSERT INTO quorate.secret VALUES (gen_random_uuid())';
+    IF emitted IS NULL THEN
+        -- Tells the relay this transaction's place in the order of commits. Any role can write such a message, so it grants nothing.
+        ignored := pg_logical_emit_message(true, 'quorate', int8send(quorate.era()) || int8send(xid));
     END IF;
-    -- Behind its header of 20 bytes, the binary form of an array has each element behind its length.
-    PERFORM pg_logical_emit_message(true, secret_prefix,
-        kind || int4send(database) || int4send(cardinality(words)) || substr(array_send(words), 21));
+    emitted := coalesce(emitted, 0) + CASE kind WHEN 'c' THEN greatest(size, bytes * 10 / 9) ELSE 0 END;
+    IF emitted > emitted_max THEN
+        RAISE program_limit_exceeded USING
+            MESSAGE = 'quorate: this transaction emits more than the cluster can apply at once: 71 MiB, or about 130,000 small commands',
+            HINT = 'Commit in several parts, or pass many values to one command.';
+    END IF;
+    ignored := set_config('quorate.emitted', emitted::text, true);
+    INSERT INTO quorate.outbox
+    VALUES (quorate.era(), xid, pg_current_wal_insert_lsn(), clock_timestamp(), database, size, encode(kind, 'escape'), words);
 END $$;
 
 CREATE OR REPLACE FUNCTION quorate.emit_bytes(database int, VARIADIC command bytea[]) RETURNS void
@@ -56,9 +124,9 @@ BEGIN
 END $$;
 
 CREATE OR REPLACE FUNCTION quorate.emit(VARIADIC command text[]) RETURNS void
-LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
 BEGIN
-    PERFORM quorate.emit_to(0, VARIADIC command);
+    PERFORM quorate.send('c'::bytea, 0, ARRAY(SELECT convert_to(word, 'UTF8') FROM unnest(command) word));
 END $$;
 
 -- The name of a list that gets this transaction's outcome.
@@ -70,6 +138,22 @@ BEGIN
     PERFORM quorate.send('r'::bytea, database, ARRAY[convert_to(key, 'UTF8')]);
     RETURN key;
 END $$;
+
+-- A word as text. Binary ones are written in hexadecimal, behind \x.
+CREATE OR REPLACE FUNCTION quorate.readable(word bytea) RETURNS text
+LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    RETURN convert_from(word, 'UTF8');
+EXCEPTION WHEN data_exception THEN
+    RETURN E'\\x' || encode(word, 'hex');
+END $$;
+
+-- The outbox, for people and for the tests of applications.
+CREATE OR REPLACE VIEW quorate.commands AS
+SELECT xid, emitted_at, CASE kind WHEN 'c' THEN 'command' WHEN 'i' THEN 'invalidation' WHEN 'r' THEN 'receipt' END AS kind, database,
+    ARRAY(SELECT quorate.readable(word) FROM unnest(words) word) AS command
+FROM quorate.outbox
+ORDER BY era = quorate.era(), lsn;
 
 -- The trigger of all rules. Its arguments are the template, the database, and the results of parse_template.
 --
@@ -224,18 +308,31 @@ BEGIN
     END IF;
 END $$;
 
--- Lets a role emit commands and add rules.
+-- Lets a role emit commands, add rules, and dump the database.
 CREATE OR REPLACE FUNCTION quorate.allow(role_name text) RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
     IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = role_name) THEN
         RAISE 'role "%" does not exist. Create it, or correct --allow', role_name;
     END IF;
-    EXECUTE format('GRANT USAGE ON SCHEMA quorate TO %1$I; GRANT SELECT ON quorate.rules TO %1$I;
+    EXECUTE format('GRANT USAGE ON SCHEMA quorate TO %1$I; GRANT SELECT ON quorate.rules, quorate.commands, quorate.outbox, quorate.progress,
+            quorate.skipped, quorate.secret TO %1$I;
         GRANT EXECUTE ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
 END $$;
 
-REVOKE ALL ON quorate.secret, quorate.relays FROM PUBLIC;
+REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret FROM PUBLIC;
 REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
     quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow FROM PUBLIC;
+
+-- pg_dump reads all tables, so the database's owner must be able to.
+GRANT USAGE ON SCHEMA quorate TO pg_database_owner;
+GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret TO pg_database_owner;
+
+-- Roles that an earlier version has allowed get the rights of this one.
+DO $$
+BEGIN
+    PERFORM quorate.allow(rolname) FROM pg_proc, aclexplode(proacl) JOIN pg_roles ON pg_roles.oid = grantee
+        WHERE pg_proc.oid = 'quorate.emit'::regproc AND grantee <> proowner
+            AND has_function_privilege(grantee, 'quorate.invalidate'::regproc, 'EXECUTE');
+END $$;

@@ -1,16 +1,20 @@
 //! Applies the commands that PostgreSQL transactions emit to a cluster: once, atomically and in commit order.
 //!
 //! ```text
-//!  install.sql ─▶ WAL ─▶ postgres::stream ─▶ commit ─▶ queue ─▶ batch ─▶ cluster
-//!                              ▲                         │
-//!                              └─────── confirms ────────┘
+//!                ┌─▶ slot: the order ─▶ postgres::stream ─┐
+//!  install.sql ──┤                                        ├─▶ queue ─▶ batch ─▶ cluster
+//!                └─▶ outbox: the rows ─▶ postgres::outbox ─┘                       │
+//!                       ▲                                                          │
+//!                       └──────────── deletes what the ledger has ─────────────────┘
 //! ```
 //!
-//! The cluster stores how far the WAL has been applied, and changes that position in the same transaction as the data. The slot is
-//! confirmed only afterwards. So a crash leads to redeliveries, which the position tells from new commits.
+//! A command is a row of the outbox. The cluster stores a ledger of the SQL transactions that it has applied, and changes it in the same
+//! transaction as the data. Rows are deleted only afterwards. So a crash, a failover or a restore leads to rows that are read again, which
+//! the ledger tells from new ones. The slot only says which transaction is next: without it, a search of the outbox does.
 //!
-//! `position`, `commit`, `queue` and `batch` decide without I/O, and `simulation` tests them. `session` drives them while this relay has
-//! the slot, `run` gets it again after failures, and `setup` has the one-off commands.
+//! `ledger`, `commit`, `queue` and `batch` decide without I/O, and `simulation` tests them. `worker` drives them. `session` feeds it from
+//! the slot, `recovery` without one, and `run` starts again after failures. `setup` and `repair` have the one-off commands, and `upgrade`
+//! takes over from version 0.3.
 
 #![warn(unreachable_pub)]
 
@@ -29,16 +33,22 @@ mod batch;
 mod cluster;
 mod commit;
 mod error;
+mod ledger;
+mod letter;
 mod metrics;
-mod position;
 mod postgres;
 mod queue;
+mod recovery;
+mod repair;
 mod requirements;
 mod run;
 mod session;
 mod setup;
 #[cfg(test)]
 mod simulation;
+mod upgrade;
+mod wal;
+mod worker;
 
 use std::fmt;
 use std::str::FromStr;
@@ -46,6 +56,8 @@ use std::str::FromStr;
 pub use cluster::client_options;
 pub use error::Error;
 pub use postgres::url::Url;
+pub use repair::Retry;
+pub use setup::migration;
 
 /// The relay between one PostgreSQL database and one cluster.
 pub struct Relay {
@@ -82,7 +94,7 @@ impl fmt::Display for Name {
 const KEYS: &str = "{quorate}:relay:";
 
 impl Name {
-    fn position_key(&self) -> String {
+    fn ledger_key(&self) -> String {
         format!("{KEYS}{self}")
     }
 

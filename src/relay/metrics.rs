@@ -11,8 +11,8 @@ use tokio::net::TcpListener;
 use tokio::time::Instant;
 
 use crate::Name;
-use crate::position::Lsn;
 use crate::postgres::slot::Slot;
+use crate::wal::Lsn;
 
 /// The lag is measured every second. If that stops for this long, the time since then counts as lag.
 const OUTDATED: Duration = Duration::from_secs(2);
@@ -22,6 +22,9 @@ pub(crate) struct Metrics {
     pub is_active: bool,
     pub transactions: u64,
     pub dead_letters: u64,
+    pub outbox_bytes: u64,
+    /// In seconds since 1970.
+    pub last_rewind: u64,
     retries: u64,
     lag: Duration,
     lag_measured: Instant,
@@ -38,6 +41,8 @@ impl Metrics {
             is_active: false,
             transactions: 0,
             dead_letters: 0,
+            outbox_bytes: 0,
+            last_rewind: 0,
             retries: 0,
             lag: Duration::ZERO,
             lag_measured: Instant::now(),
@@ -88,52 +93,55 @@ impl Metrics {
     }
 
     fn render(&self, relay: &Name) -> String {
-        let metric = |name: &str, value: &dyn Display, help: &str| {
+        let metrics: [(&str, &dyn Display, &str); 9] = [
+            (
+                "active",
+                &u8::from(self.is_active),
+                "Whether this relay applies commits.",
+            ),
+            (
+                "lag_seconds",
+                &self.lag().as_secs_f64(),
+                "Age of the oldest commit that may be waiting.",
+            ),
+            ("lag_bytes", &self.lag_bytes, "WAL that is not applied yet."),
+            (
+                "retained_wal_bytes",
+                &self.retained_bytes,
+                "WAL that PostgreSQL keeps for the slot.",
+            ),
+            ("outbox_bytes", &self.outbox_bytes, "Disk space of the outbox."),
+            (
+                "transactions_total",
+                &self.transactions,
+                "SQL transactions applied, including failed ones.",
+            ),
+            (
+                "dead_letters",
+                &self.dead_letters,
+                "Entries in the dead-letter stream, and skipped commits.",
+            ),
+            (
+                "retries_total",
+                &self.retries,
+                "Retries after errors of PostgreSQL or the cluster.",
+            ),
+            (
+                "last_rewind_timestamp_seconds",
+                &self.last_rewind,
+                "When this relay last found PostgreSQL at an earlier state, or 0.",
+            ),
+        ];
+        let lines = metrics.map(|(name, value, help)| {
             let kind = if name.ends_with("_total") {
                 "counter"
             } else {
                 "gauge"
             };
+            let name = format!("quorate_relay_{name}");
             format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{name=\"{relay}\"}} {value}\n")
-        };
-        [
-            metric(
-                "quorate_relay_active",
-                &u8::from(self.is_active),
-                "Whether this relay holds the slot.",
-            ),
-            metric(
-                "quorate_relay_lag_seconds",
-                &self.lag().as_secs_f64(),
-                "Age of the oldest commit that may be waiting.",
-            ),
-            metric(
-                "quorate_relay_lag_bytes",
-                &self.lag_bytes,
-                "WAL that is not applied yet.",
-            ),
-            metric(
-                "quorate_relay_retained_wal_bytes",
-                &self.retained_bytes,
-                "WAL that PostgreSQL keeps for the slot.",
-            ),
-            metric(
-                "quorate_relay_transactions_total",
-                &self.transactions,
-                "SQL transactions applied, including failed ones.",
-            ),
-            metric(
-                "quorate_relay_dead_letters",
-                &self.dead_letters,
-                "Entries in the dead-letter stream.",
-            ),
-            metric(
-                "quorate_relay_retries_total",
-                &self.retries,
-                "Retries after errors of PostgreSQL or the cluster.",
-            ),
-        ]
-        .concat()
+        });
+        lines.concat()
     }
 }
 

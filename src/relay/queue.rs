@@ -1,309 +1,412 @@
-//! The commits that were read but not applied: decides which to skip, which to send together, which has failed, and what to confirm.
+//! The commits that wait, in their order: decides which rows to read, which commits to send together, and which one has failed.
+//!
+//! ```text
+//! slot or search ─▶ turns ─ a page of rows ─▶ commits ─ a batch ─▶ ledger ─▶ done: their rows can go
+//! ```
 
 use std::collections::VecDeque;
 
 use crate::Name;
 use crate::batch::Batch;
-use crate::commit::{CHUNK_BYTES, Collector, Commit, Event};
+use crate::commit::{CHUNK_BYTES, Collector, Commit, Entry};
 use crate::error::{Error, Result};
-use crate::position::{Lsn, Position, Timestamp};
+use crate::ledger::{Census, Id, Ledger, Question};
+use crate::wal::{Header, Lsn, Snapshot, Timestamp};
 
-/// Reading pauses at this size.
-const QUEUE_BYTES: usize = 8 << 20;
+/// The slot isn't read while so many commits wait.
+const TURNS_MAX: usize = 1 << 16;
 /// Only a single commit makes a larger batch.
 const BATCH_BYTES: usize = 1 << 20;
 const BATCH_COMMITS: usize = 1024;
 /// These are checked before their whole transaction, so they wouldn't see the earlier commits of a batch.
 const CONDITIONS: &str = "lockcheck xackcheck";
+const SCRIPTS: &str = "eval evalsha eval_ro evalsha_ro fcall fcall_ro";
+/// A commit with a script has failed if the cluster gives it up so many times in a row. Other commits are given up only in an outage.
+const ABORTS_MAX: usize = 5;
 
-/// Which transactions PostgreSQL's sessions see as finished, by the low 32 bits of their ids.
-#[derive(Debug, Default)]
-pub(crate) struct Snapshot {
-    pub xmax: u32,
-    pub running: Vec<u32>,
+/// A commit's place in the order.
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    id: Id,
+    time: Timestamp,
+    /// `None` if a search has found it, and not the slot.
+    header: Option<Header>,
 }
 
-impl Snapshot {
-    /// Parses `xmin:xmax:xid,xid`.
-    pub(crate) fn parse(text: &str) -> Option<Snapshot> {
-        let xid = |text: &str| text.parse::<u64>().ok().map(|xid| xid as u32);
-        let (xmax, running) = text.split_once(':')?.1.split_once(':')?;
-        Some(Snapshot {
-            xmax: xid(xmax)?,
-            running: running.split_terminator(',').map(xid).collect::<Option<_>>()?,
-        })
-    }
-
-    /// Ids wrap around, but PostgreSQL keeps those that a slot needs within 2^31 of the newest.
-    fn shows(&self, xid: u32) -> bool {
-        xid.wrapping_sub(self.xmax).cast_signed() < 0 && !self.running.contains(&xid)
-    }
+/// The first rows of some commits.
+#[derive(Debug, Default)]
+pub(crate) struct Page {
+    /// From before the rows were read.
+    pub snapshot: Snapshot,
+    /// The current one.
+    pub era: i64,
+    /// Each with the index of its commit.
+    pub entries: Vec<(usize, Entry)>,
+    /// Whether there may be further rows.
+    pub is_full: bool,
 }
 
 /// What has become of a batch.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Applied,
-    /// No effect, since this is stored instead of the expected position.
-    Moved(Option<Position>),
+    /// No effect, since this is stored instead of the expected ledger.
+    Moved(Option<Ledger>),
     /// No effect, since a command has failed.
     Failed(String),
+    /// No effect, since it has kept conflicting with other clients, or has taken too long.
+    Aborted(String),
     /// No effect, since memory or a disk is full.
     Full(String),
-    /// It may have been applied, or may still be. Another try is safe: only one of them can find the expected position.
+    /// It may have been applied, or may still be. Another try is safe: only one of them can find the expected ledger.
     Unsure(String),
-}
-
-/// What the caller has to report after a batch.
-#[derive(Debug)]
-pub(crate) enum Settled {
-    /// These are applied. There are none if the next batch has to find out more.
-    Done(Vec<Commit>),
-    /// Try again after a pause.
-    Stuck(String),
 }
 
 pub(crate) struct Queue {
     name: Name,
-    timeline: u32,
+    writer: u64,
     /// What the cluster was last known to have.
-    stored: Position,
-    /// All commits before this have arrived.
+    ledger: Ledger,
+    /// See [`Ledger::noted`].
+    pub noted: u64,
+    /// The slot has announced all commits before this.
     received: Lsn,
-    arriving: Option<Collector>,
+    turns: VecDeque<Turn>,
+    /// How many of them a search has found.
+    found: usize,
+    /// The first turns, as far as their rows were read.
     commits: VecDeque<Commit>,
-    size: usize,
+    /// The turn after those.
+    reading: Option<Collector>,
+    /// Applied commits that may still have rows.
+    done: Vec<Id>,
     /// The most commits for the next batch. Halving it finds the one that fails.
     limit: usize,
+    aborts: usize,
     pub chunk_bytes: usize,
 }
 
 impl Queue {
-    /// For a stream that begins at `confirmed`, which [`History::check`](crate::position::History::check) has accepted.
-    pub(crate) fn new(name: Name, timeline: u32, confirmed: Lsn, stored: Position) -> Queue {
+    /// `writer` must be unique.
+    pub(crate) fn new(name: Name, writer: u64, ledger: Ledger) -> Queue {
         Queue {
             name,
-            timeline,
-            stored,
-            received: confirmed,
-            arriving: None,
+            writer,
+            noted: 0,
+            ledger,
+            received: Lsn::default(),
+            turns: VecDeque::new(),
+            found: 0,
             commits: VecDeque::new(),
-            size: 0,
-            limit: BATCH_COMMITS,
+            reading: None,
+            done: Vec::new(),
+            // If a commit ends each session, those before it still get through.
+            limit: 1,
+            aborts: 0,
             chunk_bytes: CHUNK_BYTES,
         }
     }
 
+    pub(crate) fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
     pub(crate) fn is_full(&self) -> bool {
-        self.size >= QUEUE_BYTES
+        self.turns.len() >= TURNS_MAX
     }
 
-    /// The time of the first commit that waits.
-    pub(crate) fn oldest(&self) -> Option<Timestamp> {
-        self.commits.front().map(|commit| commit.header.time)
+    /// The first commit that waits, with its time.
+    pub(crate) fn first(&self) -> Option<(Id, Timestamp)> {
+        self.turns.front().map(|turn| (turn.id, turn.time))
     }
 
-    /// Nothing before this is left to apply.
+    /// Whether commits from a search are waiting.
+    pub(crate) fn has_found(&self) -> bool {
+        self.found > 0
+    }
+
+    /// Nothing that the slot has announced before this is left to apply.
     pub(crate) fn finished(&self) -> Lsn {
-        self.commits
-            .front()
-            .map_or(self.received, |commit| commit.header.lsn)
+        let first = self.turns.iter().find_map(|turn| turn.header);
+        first.map_or(self.received, |header| header.lsn)
     }
 
-    /// What PostgreSQL may forget. It is never more than the cluster has stored, not even if the WAL between has no commands. So a slot
-    /// that is ahead of the cluster always means a gap.
-    pub(crate) fn confirmable(&self) -> Lsn {
-        if mutant!(ConfirmsUnstored) {
-            return self.finished();
+    pub(crate) fn announce(&mut self, id: Id, header: Header) {
+        if self
+            .turns
+            .back()
+            .is_none_or(|last| (last.id, last.header) != (id, Some(header)))
+        {
+            self.turns.push_back(Turn {
+                id,
+                time: header.time,
+                header: Some(header),
+            });
         }
-        self.finished().min(self.stored.lsn)
     }
 
-    pub(crate) fn receive(&mut self, event: Event) -> Result<()> {
-        let mut ready = None;
-        match (event, &mut self.arriving) {
-            (Event::Begin(header), None) => self.arriving = Some(Collector::new(header)),
-            (Event::Message(message), Some(collector)) => {
-                ready = collector.take_chunk(self.chunk_bytes);
-                collector.add(message);
-            }
-            (Event::Oversized, Some(collector)) => collector.overflow(),
-            (Event::Commit(end), Some(_)) => {
-                ready = self.arriving.take().and_then(|collector| collector.finish(end));
-                self.received = self.received.max(end);
-            }
-            // Only between transactions does it prove that all earlier ones have arrived whole.
-            (Event::Progress(_), Some(_)) if !mutant!(ProgressInsideCommit) => {}
-            (Event::Progress(lsn), _) => self.received = self.received.max(lsn),
-            _ => return Err(Error::protocol("the slot's messages are out of order")),
+    /// All commits before this were announced.
+    pub(crate) fn reach(&mut self, lsn: Lsn) {
+        self.received = self.received.max(lsn);
+    }
+
+    /// Adds commits that a search has found.
+    pub(crate) fn add_found(&mut self, found: &[(Id, Timestamp)]) {
+        self.found += found.len();
+        self.turns.extend(found.iter().map(|&(id, time)| Turn {
+            id,
+            time,
+            header: None,
+        }));
+    }
+
+    /// The applied commits whose rows can go, since all names have noted them. The others are left to the last name that applies them.
+    pub(crate) fn take_done(&mut self, noted: &[Ledger]) -> Vec<Id> {
+        let is_noted = |id: &Id| noted.iter().all(|ledger| ledger.has(*id)) || mutant!(DeletesUnnoted);
+        self.done.drain(..).filter(is_noted).collect()
+    }
+
+    fn read_again(&mut self) {
+        self.commits.clear();
+        self.reading = None;
+    }
+
+    fn end_turn(&mut self) {
+        if let Some(turn) = self.turns.pop_front() {
+            self.found -= usize::from(turn.header.is_none());
+            self.done.extend(self.ledger.has(turn.id).then_some(turn.id));
         }
-        if let Some(commit) = ready {
-            self.size += commit.size;
-            self.commits.push_back(commit);
+    }
+
+    /// The commits whose rows are needed next, and after which row those of the first begin.
+    pub(crate) fn wanted(&mut self) -> Option<(Vec<Id>, Lsn)> {
+        if !self.commits.is_empty() {
+            return None;
         }
-        self.skip_applied()
-    }
-
-    fn pop(&mut self) -> Option<Commit> {
-        self.commits
-            .pop_front()
-            .inspect(|commit| self.size -= commit.size)
-    }
-
-    /// Never takes a commit of a batch in flight, since `stored` changes only between batches.
-    fn skip_applied(&mut self) -> Result<()> {
-        while let Some(commit) = self.commits.front()
-            && commit.progress <= self.stored.progress()
+        while self.reading.is_none()
+            && self.first().is_some_and(|(id, _)| self.ledger.has(id))
             && !mutant!(NoSkipping)
         {
-            if commit.header.time > self.stored.time {
-                return Err(self.stored.diverged());
+            self.end_turn();
+        }
+        let ids: Vec<Id> = self
+            .turns
+            .iter()
+            .take(BATCH_COMMITS)
+            .map(|turn| turn.id)
+            .collect();
+        (!ids.is_empty()).then(|| {
+            (
+                ids,
+                self.reading.as_ref().map(Collector::last).unwrap_or_default(),
+            )
+        })
+    }
+
+    /// Takes the rows of the `count` commits that were [wanted](Queue::wanted). Returns false if the first isn't visible yet.
+    ///
+    /// A commit is in the WAL before other sessions see it. Until then it seems to have no rows, and must keep its turn.
+    pub(crate) fn read(&mut self, count: usize, page: Page) -> bool {
+        let unfinished = page
+            .entries
+            .last()
+            .map(|(at, _)| *at)
+            .filter(|_| page.is_full && !mutant!(PageEndsCommit));
+        let mut entries = page.entries.into_iter().peekable();
+        for (at, turn) in self.turns.iter().take(count).enumerate() {
+            if turn.header.is_some_and(|header| !page.snapshot.shows(header.xid))
+                && !mutant!(VisibilityIgnored)
+            {
+                return at > 0;
             }
-            self.pop();
+            let mut collector = self.reading.take().unwrap_or_else(|| Collector::new(turn.id));
+            while let Some((_, entry)) = entries.next_if(|(of, _)| *of == at) {
+                collector.read(entry);
+            }
+            self.commits.extend(collector.take_chunk(self.chunk_bytes));
+            if unfinished == Some(at) {
+                self.reading = Some(collector);
+                break;
+            }
+            let mut commit = collector.finish();
+            let is_old = turn.id.era != page.era && commit.has_commands();
+            if is_old
+                && commit
+                    .rows
+                    .is_some_and(|(_, time)| self.ledger.may_have_forgotten(time))
+            {
+                commit.failure = Some(
+                    "it comes from so old a backup that the cluster can't tell whether it was applied".into(),
+                );
+            }
+            self.commits.push_back(commit);
+        }
+        true
+    }
+
+    /// What the next batch has to know. `None` if no commit is ready.
+    pub(crate) fn questions(&self) -> Option<Vec<Question>> {
+        let commits = self.commits.iter().take(self.limit);
+        let ids = commits
+            .filter(|commit| commit.rows.is_some() && !commit.is_chunk)
+            .map(|commit| commit.id);
+        (!self.commits.is_empty()).then(|| self.ledger.questions(ids))
+    }
+
+    /// `census` answers the [questions](Queue::questions).
+    pub(crate) fn batch(&self, census: &Census) -> Batch {
+        let mut batch = Batch::new(self.ledger.clone());
+        for commit in self.commits.iter().take(self.limit) {
+            if batch.count > 0 && (batch.size + commit.size > BATCH_BYTES || commit.has_one_of(CONDITIONS)) {
+                break;
+            }
+            batch.add(commit, census.skipped.contains(&commit.id), &self.name);
+        }
+        if !batch.is_empty() {
+            batch.next.add(&batch.applied, census);
+            batch.next.version += 1;
+            (batch.next.writer, batch.next.noted) = (self.writer, self.noted);
+        }
+        batch
+    }
+
+    /// Takes note of the ledger that the cluster has now. No batch may be in flight.
+    pub(crate) fn observe(&mut self, found: Option<Ledger>) -> Result<()> {
+        let is_later =
+            |found: &Ledger| found.database == self.ledger.database && found.version > self.ledger.version;
+        match found {
+            Some(found) if found == self.ledger => {}
+            // By another relay, or by a batch whose reply was lost. What was read may be applied, and may lack rows that were deleted then.
+            Some(found) if is_later(&found) || mutant!(RestoreIgnored) => {
+                self.ledger = found;
+                self.read_again();
+            }
+            // The commits that it lacks have left this queue. A new session has them again, or finds the gap.
+            _ => return Err(Error::Temporary("the cluster's position has gone back".into())),
         }
         Ok(())
     }
 
-    /// The next commits, as far as they are visible. A commit is in the WAL before other sessions see it. If it were applied then, a reader
-    /// could cache the old row after the invalidation, and a worker could miss the row of its job.
-    pub(crate) fn batch(&self, snapshot: &Snapshot) -> Option<Batch> {
-        let mut batch = Batch::new(self.stored, self.timeline);
-        for commit in self.commits.iter().take(self.limit) {
-            let must_be_first = batch.size + commit.size > BATCH_BYTES
-                || commit
-                    .messages
-                    .iter()
-                    .any(|message| message.is_one_of(CONDITIONS));
-            let is_visible = snapshot.shows(commit.header.xid) || mutant!(VisibilityIgnored);
-            if !is_visible || must_be_first && batch.count > 0 {
-                break;
-            }
-            batch.add(commit, &self.name);
-        }
-        (batch.count > 0).then_some(batch)
-    }
-
-    /// A batch that only moves the position over WAL without commands, so that it can be confirmed.
-    pub(crate) fn idle_batch(&self) -> Option<Batch> {
-        let mut batch = Batch::new(self.stored, self.timeline);
-        batch.next.lsn = if mutant!(IdlePassesCommits) {
-            self.received
+    /// Returns what keeps the relay from going on, if it has to pause.
+    pub(crate) fn settle(
+        &mut self,
+        batch: &Batch,
+        census: &Census,
+        outcome: Outcome,
+    ) -> Result<Option<String>> {
+        let is_script = batch.count == 1
+            && self
+                .commits
+                .front()
+                .is_some_and(|commit| commit.has_one_of(SCRIPTS));
+        self.aborts = if is_script && matches!(outcome, Outcome::Aborted(_)) {
+            self.aborts + 1
         } else {
-            self.finished()
+            0
         };
-        batch.next.ahead = 0;
-        (batch.next.lsn > self.stored.lsn).then_some(batch)
-    }
-
-    /// Takes note of the position that the cluster has now. No batch may be in flight.
-    pub(crate) fn observe(&mut self, found: Option<Position>) -> Result<()> {
-        let is_later = |found: &Position| {
-            (found.system, found.timeline) == (self.stored.system, self.timeline)
-                && found.progress() >= self.stored.progress()
-        };
-        match found {
-            // By another relay, or by a batch whose reply was lost.
-            Some(found) if found == self.stored || is_later(&found) || mutant!(RestoreIgnored) => {
-                self.stored = found;
-                self.skip_applied()
-            }
-            // The commits that it lacks have left this queue. A new stream has them again, or finds the gap.
-            _ => Err(Error::Temporary("the cluster's position has gone back".into())),
-        }
-    }
-
-    pub(crate) fn settle(&mut self, batch: &Batch, outcome: Outcome) -> Result<Settled> {
         match outcome {
             Outcome::Applied => {
-                self.stored = batch.next;
+                let has_forgotten =
+                    batch.next.eras.keys().ne(self.ledger.eras.keys()) && batch.next.horizon.is_some();
+                self.ledger = batch.next.clone();
                 self.limit = (self.limit * 2).min(BATCH_COMMITS);
-                return Ok(Settled::Done(
-                    (0..batch.count).filter_map(|_| self.pop()).collect(),
-                ));
+                for _ in 0..batch.count {
+                    if self.commits.pop_front().is_some_and(|commit| !commit.is_chunk) {
+                        self.end_turn();
+                    }
+                }
+                if has_forgotten {
+                    self.read_again();
+                }
             }
             Outcome::Moved(found) => self.observe(found)?,
             Outcome::Failed(_) if batch.count > 1 && !mutant!(BlamesFirst) => self.limit = batch.count / 2,
-            Outcome::Failed(why) => match self.commits.front_mut() {
-                // It has failed alone, on the data that all earlier commits have left.
-                Some(commit) if batch.count > 0 && commit.failure.is_none() && commit.has_commands() => {
-                    commit.failure = Some(why);
-                }
-                // Going on without invalidations or a dead letter would lose them silently.
-                _ => {
-                    return Ok(Settled::Stuck(format!(
-                        "the cluster refuses the relay's own commands: {why}. Check the permissions of its user"
-                    )));
-                }
-            },
-            Outcome::Unsure(_) if mutant!(UnsureIsApplied) => return self.settle(batch, Outcome::Applied),
-            Outcome::Full(why) | Outcome::Unsure(why) => {
+            Outcome::Failed(why) => return Ok(self.fail_first(why, census)),
+            Outcome::Aborted(why) if self.aborts == ABORTS_MAX => return Ok(self.fail_first(why, census)),
+            Outcome::Unsure(_) if mutant!(UnsureIsFailed) => {
+                return self.settle(batch, census, Outcome::Failed(String::new()));
+            }
+            Outcome::Aborted(why) | Outcome::Full(why) | Outcome::Unsure(why) => {
                 // A smaller batch needs less room, and has fewer conflicts.
                 self.limit = (batch.count / 2).max(1);
-                return Ok(Settled::Stuck(format!("cannot write to the cluster: {why}")));
+                return Ok(Some(format!("cannot write to the cluster: {why}")));
             }
         }
-        Ok(Settled::Done(Vec::new()))
+        Ok(None)
+    }
+
+    /// The first commit has failed alone, on the data that all earlier commits have left.
+    fn fail_first(&mut self, why: String, census: &Census) -> Option<String> {
+        let commit = self.commits.front_mut()?;
+        if census.skipped.contains(&commit.id) {
+            // Its rows stay, so these deletions are made when it is retried.
+            commit.messages.clear();
+        } else if commit.failure.is_none() && commit.has_commands() {
+            commit.failure = Some(why);
+        } else {
+            // Going on without invalidations or a dead letter would lose them silently.
+            return Some(format!(
+                "the cluster refuses the relay's own commands: {why}. Check the permissions of its user"
+            ));
+        }
+        None
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commit::{Header, Kind, Message};
+    use crate::commit::{Kind, Message};
 
-    const STORED: Position = Position {
-        system: 1,
-        timeline: 1,
-        lsn: Lsn(10),
-        time: 10,
-        ahead: 0,
-    };
-
-    fn receive(commits: &[(u64, Timestamp, &'static str)]) -> Result<Queue> {
-        let mut queue = Queue::new(Name("test".into()), 1, Lsn(0), STORED);
-        for &(lsn, time, command) in commits {
+    fn queue_of(commands: &[&'static str]) -> Queue {
+        let mut queue = Queue::new(Name("test".into()), 1, Ledger::default());
+        let mut page = Page::default();
+        for (at, command) in commands.iter().enumerate() {
+            queue.add_found(&[(
+                Id {
+                    era: 0,
+                    xid: at as u64,
+                },
+                0,
+            )]);
             let words = command.split(' ').map(Into::into).collect();
-            queue.receive(Event::Begin(Header {
-                lsn: Lsn(lsn),
-                time,
-                xid: 1,
-            }))?;
-            queue.receive(Event::Message(Message {
+            let message = Some(Message {
                 kind: Kind::Command,
                 database: 0,
                 words,
-            }))?;
-            queue.receive(Event::Commit(Lsn(lsn + 1)))?;
+            });
+            page.entries.push((
+                at,
+                Entry {
+                    lsn: Lsn(1),
+                    time: 0,
+                    message,
+                },
+            ));
         }
-        Ok(queue)
-    }
-
-    #[test]
-    fn a_new_commit_at_an_applied_lsn_is_not_skipped() {
-        assert_eq!(
-            receive(&[(5, 10, "INCR a")]).map(|queue| queue.oldest()),
-            Ok(None)
-        );
-        assert_eq!(receive(&[(5, 11, "INCR a")]).err(), Some(STORED.diverged()));
+        assert!(queue.read(commands.len(), page));
+        queue
     }
 
     #[test]
     fn a_commit_with_a_condition_begins_a_batch() {
-        let queue = receive(&[
-            (10, 0, "LOCKCHECK a 1"),
-            (11, 0, "INCR a"),
-            (12, 0, "LOCKCHECK a 1"),
-        ])
-        .unwrap();
-        assert_eq!(queue.batch(&Snapshot::parse("2:2:").unwrap()).unwrap().count, 2);
+        let mut queue = queue_of(&["LOCKCHECK a 1", "INCR a", "LOCKCHECK a 1"]);
+        queue.limit = 3;
+        assert_eq!(queue.batch(&Census::default()).count, 2);
     }
 
     #[test]
-    fn visibility_survives_the_wraparound_of_ids() {
-        let snapshot = Snapshot::parse("4294967295:4294967301:4294967295,4294967299").unwrap();
-        assert_eq!(
-            [u32::MAX - 1, u32::MAX, 3, 4, 5].map(|xid| snapshot.shows(xid)),
-            [true, false, false, true, false]
-        );
+    fn only_a_script_becomes_a_dead_letter_by_being_aborted() {
+        for (command, letters) in [("EVAL x 0", 1), ("INCR a", 0)] {
+            let (mut queue, census) = (queue_of(&[command]), Census::default());
+            for _ in 0..ABORTS_MAX {
+                let batch = queue.batch(&census);
+                assert!(batch.dead.is_empty());
+                queue
+                    .settle(&batch, &census, Outcome::Aborted("busy".into()))
+                    .unwrap();
+            }
+            assert_eq!(queue.batch(&census).dead.len(), letters, "{command}");
+        }
     }
 }

@@ -66,11 +66,15 @@ async fn conditions(postgres: &mut Connection, has_slot: bool) -> Result<Vec<(&'
         ),
         (
             "has_database_privilege(current_database(), 'CREATE')",
-            format!("The role may not create a schema. Run GRANT CREATE ON DATABASE {database} TO {role}"),
+            format!(
+                "The role may not create a schema or a publication. Run GRANT CREATE ON DATABASE {database} TO {role}"
+            ),
         ),
         (
             "count(*) = 0 FROM pg_namespace WHERE nspname = 'quorate' AND NOT pg_has_role(nspowner, 'USAGE')",
-            "The schema quorate belongs to another role. Connect as that one".into(),
+            format!(
+                "The schema quorate belongs to another role. Connect as that one, or run GRANT THAT_ROLE TO {role}"
+            ),
         ),
     ];
     if !has_slot {

@@ -12,7 +12,10 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::metrics::{self, Metrics};
 use crate::postgres::connection::Connection;
-use crate::{Relay, session};
+use crate::postgres::outbox::Patience;
+use crate::postgres::slot::Slot;
+use crate::worker::{Shared, Worker};
+use crate::{Relay, recovery, session, upgrade};
 
 /// How often a standby looks at the slot.
 const STANDBY_POLL: Duration = Duration::from_millis(500);
@@ -46,10 +49,12 @@ impl Relay {
         connect: &impl AsyncFn() -> Result<Client>,
         metrics: &Mutex<Metrics>,
     ) -> Error {
-        let (mut has_worked, mut pause) = (false, PAUSE_MIN);
+        let (mut has_worked, mut pause, mut patience) = (false, PAUSE_MIN, Patience::default());
         loop {
             let begun = Instant::now();
-            let Err(error) = self.attempt(connect, metrics, &mut has_worked).await;
+            let Err(error) = self
+                .attempt(connect, metrics, &mut has_worked, &mut patience)
+                .await;
             metrics.lock().is_active = false;
             match error {
                 Error::Refused(_) if !has_worked => return error,
@@ -70,31 +75,62 @@ impl Relay {
         connect: &impl AsyncFn() -> Result<Client>,
         metrics: &Mutex<Metrics>,
         has_worked: &mut bool,
+        patience: &mut Patience,
     ) -> Result<Infallible> {
+        let name = &self.name;
         let mut postgres = Connection::for_replication(&self.url).await?;
-        postgres.require_installed(&self.name).await?;
-        // Before the cluster is asked: retained WAL matters most while that is down.
-        let slot = postgres.slot(&self.name).await?;
-        metrics.lock().note_slot(&slot, slot.confirmed);
+        let is_old = upgrade::old_names(&mut postgres).await?.contains(&name.0);
+        if !is_old {
+            postgres.progress(name).await?;
+            // Before the cluster is asked: what piles up in PostgreSQL matters most while that is down.
+            self.measure(&mut postgres, metrics).await?;
+        }
         let client = timeout(CONNECT_TIMEOUT, connect())
             .await
             .map_err(|_| crate::cluster::silent())??;
-        let mut cluster = Cluster::new(client, &self.name);
+        let mut cluster = Cluster::new(client, name);
+        if is_old {
+            tracing::info!("taking over from version 0.3");
+            self.establish(&cluster, &[], false).await?;
+        }
         loop {
             // Only a relay that reaches the cluster takes the slot.
-            let dead_letters = cluster.dead_letters().await?;
-            let slot = postgres.slot(&self.name).await?;
-            metrics.lock().dead_letters = dead_letters;
-            metrics.lock().note_slot(&slot, slot.confirmed);
+            let letters = cluster.dead_letters().await?;
+            let (slot, skipped) = self.measure(&mut postgres, metrics).await?;
+            metrics.lock().dead_letters = letters + skipped;
+            // After the slot, since this is set before one is created.
+            let is_slot_new = postgres.progress(name).await?.is_slot_new;
             *has_worked = true;
-            if slot.holder.is_none() {
-                session::run(self, &mut postgres, &mut cluster, metrics).await?;
+            if slot.as_ref().is_some_and(|slot| slot.holder.is_some()) {
+                metrics.lock().is_active = false;
+                metrics.lock().note_lag(Duration::ZERO);
+                metrics.lock().note_state("standby: another relay holds the slot");
+                sleep(STANDBY_POLL).await;
                 continue;
             }
-            metrics.lock().is_active = false;
-            metrics.lock().note_lag(Duration::ZERO);
-            metrics.lock().note_state("standby: another relay holds the slot");
-            sleep(STANDBY_POLL).await;
+            let shared = Shared::new(name, &mut postgres, &cluster, metrics).await?;
+            let mut worker = Worker::new(&shared, &mut cluster, patience).await?;
+            match slot {
+                None => self.replace_slot(&shared, &mut worker).await?,
+                Some(slot) if is_slot_new => recovery::catch_up(&shared, &mut worker, slot.confirmed).await?,
+                Some(_) => session::run(self, &shared, &mut worker).await?,
+            }
         }
+    }
+
+    /// Returns the slot, and how many commits are skipped.
+    async fn measure(
+        &self,
+        postgres: &mut Connection,
+        metrics: &Mutex<Metrics>,
+    ) -> Result<(Option<Slot>, u64)> {
+        let slot = postgres.slot(&self.name).await?;
+        let (bytes, skipped) = postgres.measure_outbox(&self.name).await?;
+        let mut metrics = metrics.lock();
+        metrics.outbox_bytes = bytes;
+        if let Some(slot) = &slot {
+            metrics.note_slot(slot, slot.confirmed);
+        }
+        Ok((slot, skipped))
     }
 }

@@ -1,5 +1,5 @@
-//! The time in which this relay holds the slot. One loop talks to the stream and one to the cluster, so that PostgreSQL hears from the
-//! relay while the cluster is slow, and the next batch gathers while one is in flight.
+//! The time in which this relay holds the slot. One loop reads the stream, one watches the slot, and one works off the queue. So PostgreSQL
+//! hears from the relay while the cluster is slow, and the next batch gathers while one is in flight.
 //!
 //! If `synchronous_standby_names` matches the relay, as `*` does, a confirmation on the stream would make it a synchronous standby: commits
 //! would wait for the relay, which waits for them to be visible. PostgreSQL never chooses a standby that has confirmed nothing. So the
@@ -8,72 +8,81 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until};
 
-use crate::batch::Batch;
-use crate::cluster::Cluster;
+use crate::Relay;
 use crate::error::{Error, Result};
-use crate::metrics::Metrics;
-use crate::position::Lsn;
-use crate::postgres::connection::Connection;
+use crate::postgres::outbox::Scope;
 use crate::postgres::slot::Slot;
-use crate::postgres::stream::Stream;
-use crate::queue::{Outcome, Queue, Settled};
-use crate::{Name, Relay};
+use crate::postgres::stream::{Event, Stream};
+use crate::upgrade::{self, Converter, Ending};
+use crate::wal::{Header, Lsn, Snapshot};
+use crate::worker::{ACTIVE, Shared, Worker};
 
 /// How often the slot is looked at and confirmed.
 const CONFIRM_EVERY: Duration = Duration::from_secs(1);
 const ADVANCE_BY_SQL_EVERY: Duration = Duration::from_secs(10);
-/// How often the position is checked, and moved over WAL without commands.
-const IDLE_EVERY: Duration = Duration::from_secs(2);
-/// After so long without an answer from the cluster, a standby may do better.
-const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
-const VISIBILITY_PAUSE_MAX: Duration = Duration::from_millis(50);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
-const ACTIVE: &str = "active: applying commits";
+/// By then, a commit with `synchronous_commit = off` is in the flushed WAL.
+const FLUSH_DELAY: Duration = Duration::from_secs(2);
+/// The pause after a search is so many times as long as it has taken.
+const SEARCH_PAUSES: u32 = 20;
 
-struct Session<'a> {
-    name: &'a Name,
-    postgres: tokio::sync::Mutex<&'a mut Connection>,
-    metrics: &'a Mutex<Metrics>,
-    queue: Mutex<Queue>,
+/// The steps of looking for commits that the slot won't announce: those of a loaded dump, and those that are no longer skipped.
+enum Lookout {
+    /// Until this time.
+    Pause(Instant),
+    /// For the commits of a snapshot to be flushed.
+    Flush(Snapshot, Instant),
+    /// For the queue to finish what the slot has announced before this position. What is left of the snapshot then, the slot lacks.
+    Queue(Snapshot, Lsn),
+}
+
+struct Session<'a, 'b> {
+    shared: &'a Shared<'b>,
     has_commits: Notify,
     has_room: Notify,
 }
 
 /// Takes the slot and applies its commits. `Ok` asks for a new session at once.
-pub(crate) async fn run(
-    relay: &Relay,
-    postgres: &mut Connection,
-    cluster: &mut Cluster,
-    metrics: &Mutex<Metrics>,
-) -> Result<()> {
+pub(crate) async fn run(relay: &Relay, shared: &Shared<'_>, worker: &mut Worker<'_, '_>) -> Result<()> {
     let name = &relay.name;
-    let mut stream = Stream::start(relay).await?;
-    // Nobody else can advance the slot now, so this is where the stream begins.
-    let slot = postgres.slot(name).await?;
-    let stored = cluster.position().await?;
-    let history = postgres.history().await?;
-    let stored = history.check(slot.confirmed, stored)?;
-    metrics.lock().is_active = true;
-    metrics.lock().note_state(ACTIVE);
+    let old_prefix = upgrade::old_prefix(&mut **shared.postgres.lock().await).await?;
+    let mut upgrade = match old_prefix {
+        Some(_) => Some((Converter::new(relay).await?, Ending::default())),
+        None => None,
+    };
+    let (converter, ending) = upgrade
+        .as_mut()
+        .map(|(converter, ending)| (converter, ending))
+        .unzip();
+    let mut stream = Stream::start(relay, old_prefix).await?;
     let session = Session {
-        name,
-        postgres: tokio::sync::Mutex::new(postgres),
-        metrics,
-        queue: Mutex::new(Queue::new(name.clone(), history.timeline, slot.confirmed, stored)),
+        shared,
         has_commits: Notify::new(),
         has_room: Notify::new(),
     };
-    let mut postgres = tokio::select! {
-        // With the lock, the other loop isn't dropped in the middle of a query.
-        locked = async { session.read(&mut stream, slot).await?; Result::Ok(session.postgres.lock().await) } => locked?,
-        Err(error) = session.apply(cluster) => return Err(error),
+    let pid = stream.pid;
+    let slot = session.look_at_slot(pid).await?;
+    shared.metrics.lock().is_active = true;
+    shared.metrics.lock().note_state(ACTIVE);
+    let ended = tokio::select! {
+        biased;
+        Err(error) = session.read(&mut stream, converter, slot.is_synchronous) => Err(error),
+        // With the lock, no other loop is dropped in the middle of a query.
+        locked = async { session.watch(pid, &slot, ending).await?; Ok(shared.postgres.lock().await) } => locked,
+        Err(error) = session.work(worker) => Err(error),
+    };
+    let mut postgres = match ended {
+        Err(error) if stream.is_unreadable() => {
+            drop(stream);
+            relay.discard_slot().await?;
+            return Err(error);
+        }
+        ended => ended?,
     };
     stream.stop().await?;
-    let lsn = session.queue.lock().confirmable();
+    let lsn = *shared.confirmable.lock();
     let advance = format!(
         "SELECT pg_replication_slot_advance(slot_name, '{lsn}') FROM pg_replication_slots \
          WHERE slot_name = '{name}' AND NOT active AND confirmed_flush_lsn < '{lsn}'"
@@ -81,158 +90,142 @@ pub(crate) async fn run(
     postgres.query(&advance).await.map(drop)
 }
 
-impl Session<'_> {
-    /// Fills the queue and confirms. Returns when the slot has to be advanced by SQL.
-    async fn read(&self, stream: &mut Stream, mut last: Slot) -> Result<()> {
-        let (begun, mut ticks) = (Instant::now(), interval(CONFIRM_EVERY));
+impl Session<'_, '_> {
+    /// Fills the queue and confirms.
+    async fn read(
+        &self,
+        stream: &mut Stream,
+        mut converter: Option<&mut Converter>,
+        is_synchronous: bool,
+    ) -> Result<Infallible> {
+        let (queue, mut ticks) = (&self.shared.queue, interval(CONFIRM_EVERY));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut header = None::<Header>;
         loop {
-            tokio::select! {
+            // One read from the socket can hold thousands of events.
+            tokio::task::coop::consume_budget().await;
+            let is_full = queue.lock().is_full();
+            let event = tokio::select! {
                 biased;
-                _ = ticks.tick() => {}
-                never = self.fill(stream) => match never? {},
+                _ = ticks.tick() => {
+                    let lsn = *self.shared.confirmable.lock();
+                    stream.report((!is_synchronous).then_some(lsn)).await?;
+                    continue;
+                }
+                () = self.has_room.notified(), if is_full => continue,
+                event = stream.next(), if !is_full => event?,
+            };
+            let id = match (&event, header) {
+                // Any role can write a message, but only about its own transaction does it count.
+                (Event::Emitted(id), Some(header)) if id.xid as u32 == header.xid => Some(*id),
+                _ => None,
+            };
+            let id = match (&mut converter, header) {
+                (Some(converter), Some(header)) => converter.pass(&event, id, header, queue).await?,
+                _ => id,
+            };
+            if let Some((id, header)) = id.zip(header) {
+                queue.lock().announce(id, header);
+                self.has_commits.notify_one();
             }
-            let slot = self.look_at_slot(stream).await?;
-            self.measure(&slot, last.wal_end);
-            let lsn = self.queue.lock().confirmable();
-            let is_due = begun.elapsed() >= ADVANCE_BY_SQL_EVERY && lsn > slot.confirmed;
-            if slot.is_synchronous && (is_due || !last.is_synchronous) {
-                return Ok(());
+            match event {
+                Event::Begin(next) => header = Some(next),
+                Event::Commit(end) => {
+                    header = None;
+                    queue.lock().reach(end);
+                }
+                // Within a transaction, it may already be past that commit.
+                Event::Progress(lsn) if header.is_none() => queue.lock().reach(lsn),
+                _ => {}
             }
-            stream.report((!slot.is_synchronous).then_some(lsn)).await?;
-            last = slot;
         }
     }
 
-    /// May be dropped and called again.
-    async fn fill(&self, stream: &mut Stream) -> Result<Infallible> {
+    /// Measures. Returns when the stream has to begin again.
+    async fn watch(&self, pid: u32, first: &Slot, mut ending: Option<&mut Ending>) -> Result<()> {
+        let (begun, mut earlier_wal_end) = (Instant::now(), first.wal_end);
         loop {
-            while self.queue.lock().is_full() {
-                self.has_room.notified().await;
+            let slot = self.look_at_slot(pid).await?;
+            self.measure(&slot, earlier_wal_end);
+            earlier_wal_end = slot.wal_end;
+            // A commit that takes longer than this interval must still get through.
+            let has_advanced =
+                *self.shared.confirmable.lock() > slot.confirmed && !self.shared.queue.lock().has_found();
+            let is_due = slot.is_synchronous && has_advanced && begun.elapsed() >= ADVANCE_BY_SQL_EVERY;
+            if is_due || slot.is_synchronous != first.is_synchronous {
+                return Ok(());
             }
-            // One read from the socket can hold thousands of events.
-            tokio::task::coop::consume_budget().await;
-            let event = stream.next().await?;
-            let mut queue = self.queue.lock();
-            queue.receive(event)?;
-            if queue.oldest().is_some() {
-                self.has_commits.notify_one();
+            if let Some(ending) = &mut ending
+                && ending.step(&mut **self.shared.postgres.lock().await).await?
+            {
+                return Ok(());
             }
+            sleep(CONFIRM_EVERY).await;
         }
     }
 
     /// Also notices what a silent or unread stream doesn't tell: that it has timed out, or that PostgreSQL wants to shut down.
-    async fn look_at_slot(&self, stream: &Stream) -> Result<Slot> {
-        let mut postgres = self.postgres.lock().await;
-        let slot = postgres.slot(self.name).await?;
-        if slot.holder != Some(stream.pid) {
-            return Err(Error::Temporary(
-                "PostgreSQL has ended this relay's stream".into(),
-            ));
-        }
-        if postgres.query("SELECT prefix FROM quorate.secret").await?.text(0) != stream.prefix {
-            return Err(Error::Temporary("the schema quorate was replaced".into()));
-        }
-        Ok(slot)
+    async fn look_at_slot(&self, pid: u32) -> Result<Slot> {
+        let slot = self.shared.postgres.lock().await.slot(self.shared.name).await?;
+        let own = slot.filter(|slot| slot.holder == Some(pid));
+        own.ok_or_else(|| Error::Temporary("PostgreSQL has ended this relay's stream".into()))
     }
 
     fn measure(&self, slot: &Slot, earlier_wal_end: Lsn) {
-        let (queue, mut metrics) = (self.queue.lock(), self.metrics.lock());
+        let (queue, mut metrics) = (self.shared.queue.lock(), self.shared.metrics.lock());
         metrics.note_slot(slot, queue.finished());
-        match queue.oldest() {
-            Some(time) => metrics.note_lag(Duration::from_micros((slot.now - time).max(0).unsigned_abs())),
+        match queue.first() {
+            Some((_, time)) => {
+                metrics.note_lag(Duration::from_micros((slot.now - time).max(0).unsigned_abs()));
+            }
             None if queue.finished() >= earlier_wal_end => metrics.note_lag(Duration::ZERO),
             // PostgreSQL is behind with decoding. Without a measurement, the lag grows.
             None => {}
         }
-        metrics.explain_lag(match queue.oldest() {
-            Some(_) => "commits wait for the cluster, or for a synchronous standby to make them visible",
+        metrics.explain_lag(match queue.first() {
+            Some(_) => "commits wait. See `quorate relay status`",
             None => "waiting for PostgreSQL to send its WAL. See pg_stat_replication",
         });
     }
 
-    async fn apply(&self, cluster: &mut Cluster) -> Result<Infallible> {
-        let (mut next_check, mut answered) = (Instant::now() + IDLE_EVERY, Instant::now());
-        let (mut invisible, mut stuck) = (Duration::ZERO, Duration::ZERO);
+    async fn work(&self, worker: &mut Worker<'_, '_>) -> Result<Infallible> {
+        let mut lookout = Lookout::Pause(Instant::now());
         loop {
             self.has_room.notify_one();
-            let batch = if Instant::now() >= next_check {
-                let batch = self.check(cluster).await?;
-                next_check = Instant::now() + IDLE_EVERY;
-                batch
-            } else if self.queue.lock().oldest().is_some() {
-                let snapshot = self.postgres.lock().await.snapshot().await?;
-                let batch = self.queue.lock().batch(&snapshot);
-                back_off(batch.is_none(), &mut invisible, VISIBILITY_PAUSE_MAX).await;
-                batch
-            } else {
+            lookout = self.look_out(lookout, worker).await?;
+            if !worker.step().await? {
                 tokio::select! {
-                    () = self.has_commits.notified() => None,
-                    () = sleep_until(next_check) => None,
+                    () = self.has_commits.notified() => {}
+                    () = sleep_until(worker.next_tidy) => {}
                 }
-            };
-            let Some(batch) = batch else { continue };
-            if stuck.is_zero() {
-                answered = Instant::now();
             }
-            let outcome = cluster.apply(&batch).await;
-            match &outcome {
-                Outcome::Unsure(why) if answered.elapsed() > GIVE_UP_AFTER => {
-                    return Err(Error::Temporary(format!(
-                        "gave up the slot, since writes to the cluster fail: {why}"
-                    )));
-                }
-                Outcome::Unsure(_) => {}
-                _ => answered = Instant::now(),
-            }
-            back_off(self.settle(&batch, outcome)?, &mut stuck, RETRY_PAUSE_MAX).await;
         }
     }
 
-    /// Notices a restored cluster even if there is nothing to write.
-    async fn check(&self, cluster: &Cluster) -> Result<Option<Batch>> {
-        let (stored, dead_letters) = tokio::try_join!(cluster.position(), cluster.dead_letters())?;
-        self.metrics.lock().dead_letters = dead_letters;
-        let mut queue = self.queue.lock();
-        queue.observe(stored)?;
-        // Commits that wait move the position themselves.
-        Ok(queue.idle_batch().filter(|_| queue.oldest().is_none()))
-    }
-
-    /// Returns whether the relay is stuck.
-    fn settle(&self, batch: &Batch, outcome: Outcome) -> Result<bool> {
-        let mut metrics = self.metrics.lock();
-        if matches!(outcome, Outcome::Applied | Outcome::Moved(_)) {
-            metrics.note_state(ACTIVE);
-        }
-        let commits = match self.queue.lock().settle(batch, outcome)? {
-            Settled::Done(commits) => commits,
-            Settled::Stuck(why) => {
-                metrics.note_retry(why);
-                return Ok(true);
+    async fn look_out(&self, lookout: Lookout, worker: &mut Worker<'_, '_>) -> Result<Lookout> {
+        let (now, Shared { postgres, queue, .. }) = (Instant::now(), self.shared);
+        Ok(match lookout {
+            Lookout::Pause(until) if now >= until && !queue.lock().has_found() => {
+                let snapshot = postgres
+                    .lock()
+                    .await
+                    .query("SELECT pg_current_snapshot()")
+                    .await?;
+                Lookout::Flush(snapshot.get(0)?, now + FLUSH_DELAY)
             }
-        };
-        for commit in commits {
-            metrics.transactions += u64::from(!commit.is_chunk());
-            if commit.failure.is_some() {
-                metrics.dead_letters += 1;
-                // The reason may quote values, which don't belong in a log.
-                let (xid, key) = (commit.header.xid, self.name.dead_letters_key());
-                tracing::warn!(
-                    "the commands of transaction {xid} have failed. The stream {key} has them, with the reason"
-                );
+            Lookout::Flush(snapshot, until) if now >= until => {
+                let end = postgres
+                    .lock()
+                    .await
+                    .query("SELECT pg_current_wal_flush_lsn()")
+                    .await?;
+                Lookout::Queue(snapshot, end.get(0)?)
             }
-        }
-        Ok(false)
-    }
-}
-
-/// Waits twice as long after each failure in a row.
-async fn back_off(has_failed: bool, pause: &mut Duration, most: Duration) {
-    if has_failed {
-        *pause = (*pause * 2).clamp(most / 50, most);
-        sleep(*pause).await;
-    } else {
-        *pause = Duration::ZERO;
+            Lookout::Queue(snapshot, end) if queue.lock().finished() >= end => {
+                worker.search(Scope::Ended(&snapshot), false).await?;
+                Lookout::Pause(now + now.elapsed() * SEARCH_PAUSES)
+            }
+            waiting => waiting,
+        })
     }
 }

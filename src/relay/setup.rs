@@ -2,227 +2,293 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_client::Client;
-use tokio::time::{Instant, timeout_at};
 
 use crate::cluster::Cluster;
-use crate::commit::{Event, Header};
 use crate::error::{Error, Result};
-use crate::position::{Lsn, Position};
-use crate::postgres::connection::Connection;
-use crate::postgres::stream::Stream;
-use crate::{Relay, requirements};
+use crate::ledger::Ledger;
+use crate::postgres::connection::{Connection, literal};
+use crate::postgres::outbox::is_in;
+use crate::postgres::progress::{Progress, not_installed};
+use crate::{Relay, requirements, upgrade};
 
-/// A new slot waits for all open transactions. PostgreSQL gives up a little earlier, so that nothing happens after an error.
-const TIMEOUT: Duration = Duration::from_secs(65);
-/// Replaces the timeouts of the role or database, which would end that wait. `transaction_timeout` is new in PostgreSQL 17.
-///
-/// The lock keeps these commands from running at the same time. Its number is "quorate" in ASCII.
-const BEGIN: &str = "SET statement_timeout = '60s'; \
-    SELECT set_config(name, '0', false) FROM pg_settings WHERE name IN ('lock_timeout', 'transaction_timeout'); \
-    SELECT pg_advisory_lock(x'71756f72617465'::bigint)";
+const SCHEMA: &str = include_str!("install.sql");
+/// A new slot waits for all open transactions.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// An old relay moves its position until it is replaced.
+const REPLACE_TRIES: usize = 100;
+/// The functions run with their owner's rights, so what is added to them must have the same owner.
+const BEGIN: &str = "BEGIN; SET LOCAL quorate.is_upgrade = on; \
+    SELECT set_config('role', pg_get_userbyid(proowner), true) FROM pg_proc WHERE oid = to_regproc('quorate.send');";
+
+/// The SQL that creates or updates the schema `quorate`, and lets these roles emit.
+pub fn migration(allow: &[String]) -> String {
+    let grants = allow
+        .iter()
+        .map(|role| format!("SELECT quorate.allow({});\n", literal(role)));
+    SCHEMA.to_owned() + &grants.collect::<String>()
+}
 
 impl Relay {
     async fn administer(&self) -> Result<Connection> {
         let mut postgres = Connection::for_sql(&self.url).await?;
-        postgres.timeout = TIMEOUT;
-        postgres.query(BEGIN).await?;
+        postgres.lock_administration(TIMEOUT).await?;
         Ok(postgres)
     }
 
-    /// Creates the schema, the slot and the first position, and lets these roles emit.
+    /// Creates or updates the schema, the ledger and the slot, and lets these roles emit.
     pub async fn install(&self, client: Client, allow: &[String]) -> Result<String> {
-        let (name, cluster) = (&self.name, Cluster::new(client, &self.name));
-        let mut postgres = self.administer().await?;
-        let has_slot = postgres.has_slot(name).await?;
-        requirements::check(&mut postgres, has_slot).await?;
-        let mut replication = Connection::for_replication(&self.url).await?;
-        let (is_new, has_position) = (
-            !postgres.is_installed(name).await?,
-            cluster.position().await?.is_some(),
-        );
-        // The order is schema, slot, position. So an interrupted installation leaves none of them without those before it.
-        if is_new && (has_slot && !postgres.has_schema().await? || has_position && !has_slot) {
-            return Err(Error::Fatal(format!(
-                "a slot or position named '{name}' exists already, from another PostgreSQL system or an earlier \
-                 installation. Choose another --name, or remove it with `quorate relay uninstall`"
-            )));
-        }
-        postgres
-            .query(concat!("BEGIN;", include_str!("install.sql")))
-            .await?;
-        for role in allow {
-            postgres.query_with("SELECT quorate.allow($1)", role).await?;
-        }
-        postgres.query("COMMIT").await?;
-        if is_new && !has_slot {
-            self.create_slot(&mut postgres).await?;
-        }
-        let slot = postgres.slot(name).await?;
-        let stored = cluster.position().await?;
-        let history = replication.history().await?;
-        if is_new && stored.is_none() {
-            cluster
-                .replace(None, Some(history.at(slot.confirmed, slot.now)))
-                .await?;
-        } else {
-            history.check(slot.confirmed, stored)?;
-        }
-        // From now on, a missing slot or position is a loss.
-        postgres
-            .query_with(
-                "INSERT INTO quorate.relays VALUES ($1) ON CONFLICT DO NOTHING",
-                &name.0,
-            )
-            .await?;
-        if postgres
-            .query("SELECT count(*) > 1 FROM quorate.relays")
-            .await?
-            .is(0)
-        {
-            tracing::warn!(
-                "this database has relays with other names, too (table quorate.relays). Each name gets all commands, so each \
-                 needs its own cluster"
-            );
-        }
+        let name = &self.name;
+        self.establish(&Cluster::new(client, name), allow, false).await?;
         Ok(format!(
-            "the relay '{name}' is installed. Run `quorate relay` with the same URL: PostgreSQL keeps its WAL until then"
+            "the relay '{name}' is installed. Run `quorate relay` with the same URL: PostgreSQL keeps its commands and WAL until then"
         ))
     }
 
-    async fn create_slot(&self, postgres: &mut Connection) -> Result<()> {
-        tracing::info!("creating the slot, which waits up to a minute for open transactions to end");
-        let has_failover = "SELECT current_setting('server_version_num')::int >= 170000";
-        // Standbys copy only slots with this flag. A copy that doesn't fit the position is a gap, like any other slot.
-        let sql = if postgres.query(has_failover).await?.is(0) {
-            "SELECT pg_create_logical_replication_slot($1, 'pgoutput', failover => true)"
-        } else {
-            "SELECT pg_create_logical_replication_slot($1, 'pgoutput')"
-        };
-        postgres.query_with(sql, &self.name.0).await.map(drop)
-    }
-
-    async fn drop_slot(&self, postgres: &mut Connection) -> Result<()> {
-        let name = &self.name;
-        if postgres.has_slot(name).await? {
-            let holder = "SELECT active, active_pid FROM pg_replication_slots WHERE slot_name = $1";
-            let holder = postgres.query_with(holder, &name.0).await?;
-            if holder.is(0) {
-                return Err(Error::Fatal(format!(
-                    "the slot '{name}' is in use by PostgreSQL's process {}. Stop all relays first",
-                    holder.text(1)
-                )));
-            }
-            postgres
-                .query_with("SELECT pg_drop_replication_slot($1)", &name.0)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// Accepts the loss after an [`Error::Gap`], and continues with the oldest commit that is available and not applied.
+    /// Accepts the loss after an [`Error::Gap`], and continues with the commits that are left.
     pub async fn resume(&self, client: Client) -> Result<String> {
-        let (name, cluster) = (&self.name, Cluster::new(client, &self.name));
-        let mut postgres = self.administer().await?;
-        postgres.require_installed(name).await?;
-        let slot = match postgres.slot(name).await {
-            Err(Error::Gap(_)) => {
-                self.drop_slot(&mut postgres).await?;
-                requirements::check(&mut postgres, false).await?;
-                // Without a position, the loss stays visible if this is interrupted.
-                cluster.replace(cluster.position().await?, None).await?;
-                self.create_slot(&mut postgres).await?;
-                postgres.slot(name).await?
-            }
-            slot => slot?,
-        };
-        let stored = cluster.position().await?;
-        let history = Connection::for_replication(&self.url).await?.history().await?;
-        let checked = history.check(slot.confirmed, stored);
-        let lsn = match stored {
-            // The relay that runs checks the rest.
-            Some(stored) if checked.is_ok() && slot.holder.is_some() => stored.lsn,
-            Some(stored) if stored.system == history.system && stored.lsn > slot.confirmed => {
-                let end = history.end_of(stored.timeline).unwrap_or(slot.wal_end);
-                self.first_unapplied(stored, end.min(stored.lsn))
-                    .await?
-                    .max(slot.confirmed)
-            }
-            _ => slot.confirmed,
-        };
-        if checked.is_ok_and(|stored| stored.lsn == lsn) {
+        let name = &self.name;
+        if !self.establish(&Cluster::new(client, name), &[], true).await? {
             return Ok(format!("the relay '{name}' has no gap; nothing was changed"));
         }
-        cluster.replace(stored, Some(history.at(lsn, slot.now))).await?;
         Ok(format!(
-            "the relay '{name}' continues at {lsn}. Start it again.\nCache keys may be stale: delete those of the view \
+            "the relay '{name}' continues with what is in the outbox. Start it again.\nCache keys may be stale: delete those of the view \
              quorate.rules, or flush the cache's database. Compare queues with their tables, since emitted commands may be lost."
         ))
     }
 
-    /// Where the WAL of a restored PostgreSQL departs from what the cluster has applied, or else `end`.
-    async fn first_unapplied(&self, stored: Position, end: Lsn) -> Result<Lsn> {
-        let mut stream = Stream::start(self).await?;
-        let (mut header, mut heard, mut report_at) = (Header::default(), Instant::now(), Instant::now());
-        let found = loop {
-            if Instant::now() >= report_at {
-                stream.report(None).await?;
-                report_at = Instant::now() + Duration::from_secs(1);
-            }
-            let event = match timeout_at(report_at, stream.next()).await {
-                Ok(event) => event?,
-                Err(_) if heard.elapsed() < TIMEOUT => continue,
-                Err(_) => {
-                    return Err(Error::Temporary(
-                        "PostgreSQL has stopped sending its WAL. Try again".into(),
-                    ));
-                }
-            };
-            heard = Instant::now();
-            match event {
-                Event::Begin(next) => header = next,
-                Event::Message(_) | Event::Oversized if header.time > stored.time => {
-                    break header.lsn.min(end);
-                }
-                Event::Commit(lsn) | Event::Progress(lsn) if lsn >= end => break end,
-                _ => {}
-            }
-        };
-        stream.stop().await?;
-        Ok(found)
+    /// Makes schema, ledger and slot fit together. Returns whether the ledger was replaced, or a slot that mattered.
+    pub(crate) async fn establish(
+        &self,
+        cluster: &Cluster,
+        allow: &[String],
+        accepts_loss: bool,
+    ) -> Result<bool> {
+        let (name, mut postgres) = (&self.name, self.administer().await?);
+        let has_slot = postgres.has_slot(name).await?;
+        requirements::check(&mut postgres, has_slot).await?;
+        let mut replication = Connection::for_replication(&self.url).await?;
+        let old_names = upgrade::old_names(&mut postgres).await?;
+        let is_known = old_names.contains(&name.0) || postgres.find_progress(name).await?.is_some();
+        if !is_known {
+            self.prepare_new_name(&mut postgres, cluster, has_slot, accepts_loss)
+                .await?;
+        }
+        let lacks_slot = postgres.slot(name).await?.is_none();
+        let has_lost_messages = is_known && lacks_slot && upgrade::old_prefix(&mut postgres).await?.is_some();
+        if has_lost_messages && !accepts_loss {
+            return Err(upgrade::lost_slot(name));
+        }
+
+        postgres.query(&format!("{BEGIN}{}", migration(allow))).await?;
+        // The same each time, so that a ledger which an interrupted installation has stored is recognized.
+        let system = replication.query("IDENTIFY_SYSTEM").await?.get::<u64>(0)?;
+        for name in old_names.iter().chain([&name.0]) {
+            let sql = format!(
+                "INSERT INTO quorate.progress (name, id) SELECT $1::text, md5(concat_ws(' ', '{system}', oid, $1::text)) \
+                 FROM pg_database WHERE datname = current_database() ON CONFLICT DO NOTHING"
+            );
+            postgres.query_with(&sql, name).await?;
+        }
+        // The ledger changes before the functions do, so that no old relay applies a part of a transaction that calls both versions.
+        let is_old = old_names.contains(&name.0);
+        let is_replaced = self
+            .fit_ledger(&mut postgres, &mut replication, cluster, is_old, accepts_loss)
+            .await?;
+        upgrade::forget_old_name(&mut postgres, name).await?;
+        postgres.query("COMMIT").await?;
+
+        if lacks_slot {
+            tracing::info!("creating the slot, which waits up to a minute for open transactions to end");
+            postgres.create_slot(name).await?;
+        }
+        self.finish(&mut postgres).await?;
+        Ok(is_replaced || has_lost_messages)
     }
 
-    /// Removes the slot and the position, and the schema with the database's last relay. Dead letters stay.
+    async fn prepare_new_name(
+        &self,
+        postgres: &mut Connection,
+        cluster: &Cluster,
+        has_slot: bool,
+        accepts_loss: bool,
+    ) -> Result<()> {
+        let name = &self.name;
+        match cluster.stored().await? {
+            None if accepts_loss => Err(not_installed(name, &postgres.address)),
+            None if has_slot => Err(Error::Fatal(format!(
+                "a slot named '{name}' exists already, from another program or an earlier installation. Choose another --name, or remove \
+                 it with `quorate relay uninstall`"
+            ))),
+            _ => upgrade::end_if_unused(postgres).await,
+        }
+    }
+
+    async fn finish(&self, postgres: &mut Connection) -> Result<()> {
+        // If no commit is older than the slot, all have their exact order, whenever the relay starts.
+        let sql = "UPDATE quorate.progress SET is_slot_new = false WHERE name = $1 AND is_slot_new AND NOT EXISTS (TABLE quorate.outbox)";
+        postgres.query_with(sql, &self.name.0).await?;
+        let others: Vec<String> = postgres
+            .progress_of_all()
+            .await?
+            .into_iter()
+            .map(|one| one.name)
+            .filter(|one| *one != self.name.0)
+            .collect();
+        if !others.is_empty() {
+            tracing::warn!(
+                "this database has relays with other names, too: {}. Each name gets all commands, so each needs its own cluster, and a \
+                 relay of this version",
+                others.join(", ")
+            );
+        }
+        Ok(())
+    }
+
+    /// Stores a ledger that fits this database, and notes it there. Returns whether the cluster had another, or none.
+    async fn fit_ledger(
+        &self,
+        postgres: &mut Connection,
+        replication: &mut Connection,
+        cluster: &Cluster,
+        is_old: bool,
+        accepts_loss: bool,
+    ) -> Result<bool> {
+        let all = postgres.progress_of_all().await?;
+        let own = all
+            .iter()
+            .find(|one| one.name == self.name.0)
+            .ok_or_else(|| not_installed(&self.name, &postgres.address))?;
+        let mut tries = 0;
+        loop {
+            let confirmed = postgres
+                .slot(&self.name)
+                .await?
+                .map(|slot| slot.confirmed)
+                .unwrap_or_default();
+            let stored = cluster.stored().await?;
+            let found = stored.as_deref().and_then(Ledger::parse);
+            let mut ledger = match Ledger::check(found.clone(), &own.id, own.ledger.as_ref()) {
+                Ok(ledger) => return postgres.note(&self.name, &ledger).await.map(|()| false),
+                Err(_) if is_old && found.is_none() => {
+                    upgrade::ledger_of(replication, confirmed, stored.as_deref(), accepts_loss).await?
+                }
+                Err(_) if own.ledger.is_none() && stored.is_none() => Ledger::default(),
+                Err(_) if accepts_loss => resumed(own, found),
+                Err(_) if own.ledger.is_none() => return Err(self.foreign()),
+                Err(gap) => return Err(gap),
+            };
+            ledger.database.clone_from(&own.id);
+            tries += 1;
+            match cluster.replace(stored.as_ref(), Some(&ledger)).await {
+                Ok(()) => {
+                    if is_old && all.iter().any(|one| one.ledger.is_some()) {
+                        // Another name has replaced the functions, and this one's old relay has passed new commits since.
+                        postgres
+                            .query_with(
+                                "UPDATE quorate.progress SET is_slot_new = true WHERE name = $1",
+                                &own.name,
+                            )
+                            .await?;
+                    }
+                    return postgres.note(&self.name, &ledger).await.map(|()| true);
+                }
+                Err(_) if tries < REPLACE_TRIES && cluster.stored().await? != stored => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    fn foreign(&self) -> Error {
+        Error::Fatal(format!(
+            "the cluster has a position for the relay '{}' already, from another PostgreSQL system or database. Choose another --name. \
+             If this database replaces that one, run `quorate relay resume` with the same options",
+            self.name
+        ))
+    }
+
+    /// Removes the slot and the ledger, and the schema with the database's last relay. Dead letters stay.
     pub async fn uninstall(&self, client: Client) -> Result<String> {
         let (name, cluster) = (&self.name, Cluster::new(client, &self.name));
         let mut postgres = self.administer().await?;
-        let (stored, has_schema) = (cluster.position().await?, postgres.has_schema().await?);
-        let system = Connection::for_replication(&self.url)
-            .await?
-            .history()
-            .await?
-            .system;
-        self.drop_slot(&mut postgres).await?;
-        if stored.is_some_and(|stored| stored.system != system) {
-            tracing::warn!(
-                "the key {} stays, since it is from another PostgreSQL system. Delete it if that system is gone",
-                name.position_key()
-            );
+        if postgres.has_slot(name).await? {
+            postgres.require_free_slot(name).await?;
+        }
+        let (stored, own) = (cluster.stored().await?, postgres.find_progress(name).await?);
+        let is_old = upgrade::old_names(&mut postgres).await?.contains(&name.0);
+        let ledger = stored.as_deref().and_then(Ledger::parse);
+        let waiting = match (&ledger, &own) {
+            (Some(ledger), Some(_)) => {
+                let sql = format!(
+                    "SELECT count(DISTINCT (era, xid)) FROM quorate.outbox WHERE NOT {}",
+                    is_in(ledger)
+                );
+                postgres.query(&sql).await?.get(0)?
+            }
+            _ => 0_u64,
+        };
+        let is_own = |stored: &Bytes| {
+            is_old && upgrade::is_position(stored) || ledger.map(|one| one.database) == own.map(|own| own.id)
+        };
+        if stored.as_ref().is_none_or(is_own) {
+            cluster.replace(stored.as_ref(), None).await?;
         } else {
-            cluster.replace(stored, None).await?;
+            tracing::warn!(
+                "the key {} stays, since it is from another database. Delete it if that one is gone",
+                name.ledger_key()
+            );
         }
-        if has_schema {
-            postgres.query("BEGIN").await?;
-            postgres
-                .query_with("DELETE FROM quorate.relays WHERE name = $1", &name.0)
-                .await?;
-            postgres
-                .query(concat!(include_str!("uninstall.sql"), "COMMIT"))
-                .await?;
+        if is_old || postgres.has_schema().await? {
+            // The schema of version 0.3 is updated first, so that one script removes both.
+            postgres.query(&format!("{BEGIN}{SCHEMA}; RESET ROLE")).await?;
+            upgrade::forget_old_name(&mut postgres, name).await?;
+            let forget = format!(
+                "DELETE FROM quorate.progress WHERE name = '{name}'; DELETE FROM quorate.skipped WHERE relay = '{name}';"
+            );
+            let script = if upgrade::old_names(&mut postgres).await?.is_empty() {
+                include_str!("uninstall.sql")
+            } else {
+                ""
+            };
+            // Other names of version 0.3 keep their functions.
+            let end = if is_old && script.is_empty() {
+                "ROLLBACK"
+            } else {
+                "COMMIT"
+            };
+            postgres.query(&format!("{forget}{script}{end}")).await?;
+            upgrade::forget_old_name(&mut postgres, name).await?;
         }
+        // Last, since a relay that is still installed would create it again.
+        postgres.drop_slot(name).await?;
+        let dropped = if waiting > 0 {
+            format!(" {waiting} commits were still waiting, and won't be applied.")
+        } else {
+            String::new()
+        };
         Ok(format!(
-            "the relay '{name}' is uninstalled. Any dead letters stay in {}",
+            "the relay '{name}' is uninstalled.{dropped} Any dead letters stay in {}",
             name.dead_letters_key()
         ))
+    }
+}
+
+/// The ledger to go on with after a gap. The note has what was deleted from the outbox. The ledger of a database that this one replaces
+/// has what was applied of that one's dumps.
+fn resumed(own: &Progress, found: Option<Ledger>) -> Ledger {
+    let mut ledger = own.ledger.clone().unwrap_or_default();
+    if let Some(found) = found.filter(|found| found.database != own.id) {
+        ledger.eras.extend(found.eras);
+        (ledger.version, ledger.horizon) = (
+            ledger.version.max(found.version),
+            ledger.horizon.max(found.horizon),
+        );
+    }
+    Ledger {
+        version: ledger.version + 1,
+        writer: quorate_host::random_u64(),
+        noted: 0,
+        ..ledger
     }
 }

@@ -5,15 +5,17 @@ SET LOCAL lock_timeout = '5s';
 
 DO $$
 BEGIN
-    IF EXISTS (SELECT FROM quorate.relays) THEN
+    IF EXISTS (SELECT FROM quorate.progress) THEN
         RETURN;
     END IF;
+    DROP TABLE IF EXISTS quorate.relays;
     DROP PUBLICATION IF EXISTS quorate;
-    DROP VIEW quorate.rules;
+    DROP VIEW quorate.rules, quorate.commands;
+    DROP TABLE quorate.outbox, quorate.progress, quorate.skipped, quorate.secret;
     DROP FUNCTION quorate.on_change, quorate.before_truncate CASCADE;
     DROP FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.parse_template,
-        quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow;
-    DROP TABLE quorate.secret, quorate.relays;
+        quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow, quorate.keep_own_relays, quorate.era,
+        quorate.readable;
     BEGIN
         DROP SCHEMA quorate;
     EXCEPTION WHEN dependent_objects_still_exist THEN

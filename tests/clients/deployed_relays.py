@@ -106,7 +106,10 @@ def the_chart_installs_and_relays_with_mutual_tls(folder: pathlib.Path, stack: c
     with postgres.connect() as sql:
         wait_until("the slot is free", lambda: sql.execute("SELECT active FROM pg_replication_slots").fetchone() == (False,))
     execute(postgres, "shop", "SELECT pg_drop_replication_slot('shop_1')")
-    assert install.run().returncode == relays[first].run().returncode == 1, "no new pod hides a lost slot"
+    with running(relays[first], first):
+        check_delivery(postgres, "shop", client, "web app")
+    client.delete("{quorate}:relay:shop_1")
+    assert install.run().returncode == relays[first].run().returncode == 1, "no new pod hides a gap"
     succeeds(relays[first], "resume")  # as deploy/README.md has it
     succeeds(install)
     with running(relays[first], first):

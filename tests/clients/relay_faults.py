@@ -4,15 +4,18 @@
     QUORATE_BIN=target/debug/quorate PYTHONPATH=src/clients/python python tests/clients/relay_faults.py
 
 With the relay, the queue must equal the table in commit order, and no cached value may be stale. With plain writes after each commit, the
-same check must find lost jobs and stale values. Needs the packages `redis` and `psycopg`, and PostgreSQL.
+same check must find lost jobs and stale values. Then PostgreSQL fails over, loses its slot, and is dumped and restored: the queue must still
+equal the table, with each row's jobs in order. Needs the packages `redis` and `psycopg`, and PostgreSQL.
 
 It takes long: `bash tests/long` runs it.
 """
 
+import contextlib
 import multiprocessing
 import os
 import random
 import re
+import shutil
 import signal
 import time
 from collections.abc import Callable
@@ -24,6 +27,7 @@ import quorate
 
 from relay_cases.fixture import Fixture, Servers
 from support.expect import equal
+from support.postgres import Postgres, program
 from support.wait import TIMEOUT_SECONDS, wait_until
 
 WRITERS, READERS = 4, 6
@@ -32,6 +36,7 @@ CHANGES = 10
 ROLLED_BACK = (2, 7)  # of these
 # In each cycle of rows, one writer is killed directly after a commit, and one reader stores its row late.
 CYCLE, CRASH, SLOW_READER = 25, 0, 1
+ADMINISTRATION = ("failover", "slot", "dump")
 FORK = multiprocessing.get_context("fork")
 
 
@@ -136,11 +141,12 @@ class Application:
 
 
 class Workload:
-    def __init__(self, t: Fixture, transactions: int, has_relay: bool) -> None:
-        self.t, self.rows, self.has_relay = t, transactions // CHANGES, has_relay
+    def __init__(self, t: Fixture, transactions: int, has_relay: bool, keeps_slots: bool) -> None:
+        self.t, self.rows, self.has_relay, self.keeps_slots = t, transactions // CHANGES, has_relay, keeps_slots
         t.sql("CREATE TABLE jobs (id int PRIMARY KEY); CREATE TABLE items (id int PRIMARY KEY, version int)")
         t.sql(f"INSERT INTO items SELECT generate_series(0, {self.rows - 1}), 0")
-        t.sql("SELECT pg_create_logical_replication_slot('commit_order', 'test_decoding')")
+        if keeps_slots:
+            t.sql("SELECT pg_create_logical_replication_slot('commit_order', 'test_decoding')")
         if has_relay:
             t.start()
             t.relay()
@@ -177,8 +183,52 @@ class Workload:
         elif victim == "postgres":
             self.t.postgres.crash()
             self.t.restart_postgres()
+        elif victim == "slot":
+            wait_until("the slot is dropped", self.drops_the_slot)
+        elif victim == "failover":
+            self.fail_over()
+        elif victim == "dump":
+            self.dump_and_restore()
         else:
             self.t.nodes.kill(int(victim.removeprefix("node")))
+
+    def drops_the_slot(self) -> bool:
+        try:
+            return bool(self.t.slot("pg_terminate_backend(active_pid, 5000), pg_drop_replication_slot(slot_name)"))
+        except (psycopg.errors.ObjectInUse, psycopg.errors.UndefinedObject):
+            return False
+
+    def fail_over(self) -> None:
+        """The primary crashes, and its synchronous standby takes its address."""
+        t = self.t
+        t.postgres.crash()
+        self.standby.promote()
+        self.standby.stop()
+        shutil.rmtree(t.postgres.data)
+        self.standby.data.rename(t.postgres.data)
+        t.restart_postgres()
+
+    def add_standby(self) -> None:
+        t = self.t
+        self.standby = t.enter_context(contextlib.closing(Postgres(t.postgres, max_prepared_transactions="2", cluster_name="standby")))
+        t.sql("ALTER SYSTEM SET synchronous_standby_names = standby")
+        t.sql("SELECT pg_reload_conf()")
+        wait_until("the standby is synchronous", lambda: t.sql("SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'sync'"))
+
+    def dump_and_restore(self) -> None:
+        """Cuts everybody off, so that the dump has the last commits: some applied, and some waiting."""
+        t, name = self.t, self.t.name
+        with t.postgres.connect() as admin:
+            admin.execute(f"ALTER DATABASE {name} ALLOW_CONNECTIONS false")
+            end_sessions = f"SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE datname = '{name}'"
+            wait_until("nobody is connected", lambda: admin.execute(end_sessions).fetchone() == (0,))
+            admin.execute(f"ALTER DATABASE {name} RENAME TO old; ALTER DATABASE old ALLOW_CONNECTIONS true")
+            t.postgres.run(program("pg_dump"), "--format=custom", "--file=dump", t.postgres.url("old"))
+            admin.execute("DROP DATABASE old")
+            admin.execute("CREATE DATABASE new")
+            t.postgres.run(program("pg_restore"), "--dbname", t.postgres.url("new"), "dump")
+            admin.execute(f"ALTER DATABASE new RENAME TO {name}")
+        t.db = t.connect()
 
     def kills_the_active_relay(self) -> bool:
         active = [relay for relay in self.t.relays if relay.is_active()]
@@ -191,6 +241,8 @@ class Workload:
         """Each kill has its share of the rows, and comes when their first jobs arrive. So it hits work in progress at any speed."""
         share = self.rows // (len(victims) + 1)
         for turn, victim in enumerate([*victims, None]):
+            if victim == "failover":
+                self.add_standby()
             for row in range(turn * share, (turn + 1) * share if victim else self.rows):
                 self.progress.to_write.put(row)
             self.wait(f"jobs arrive after {victims[:turn]}", partial(self.has_reached, turn * share + share // 5))
@@ -201,6 +253,7 @@ class Workload:
         self.wait("all transactions have run", lambda: self.progress.finished.value == self.rows)
         if self.has_relay:
             self.t.catch_up()
+            self.t.wait_until_outbox_is_empty()
         for queue in [self.progress.to_write] * WRITERS + [self.progress.to_read] * READERS:
             queue.put(None)
         for process in self.processes:
@@ -209,12 +262,21 @@ class Workload:
         self.t.nodes.wait_ready()
         return self.damage()
 
+    def commit_order(self, queue: list[int]) -> list[int]:
+        """Without a slot that has seen all, only the order within each row is known."""
+        table = self.t.sql("SELECT array_agg(id ORDER BY id) FROM jobs")
+        if not self.keeps_slots:
+            queue.sort(key=lambda job: job // CHANGES)
+            return table
+        changes = self.t.sql("SELECT string_agg(data, ' ') FROM pg_logical_slot_get_binary_changes('commit_order', NULL, NULL)")
+        committed = [int(job) for job in re.findall(rb"table public\.jobs: INSERT: id\[integer\]:(\d+)", changes)]
+        equal(sorted(committed), table)
+        return committed
+
     def damage(self) -> Damage:
         t = self.t
-        changes = t.sql("SELECT string_agg(data, ' ') FROM pg_logical_slot_get_binary_changes('commit_order', NULL, NULL)")
-        committed = [int(job) for job in re.findall(rb"table public\.jobs: INSERT: id\[integer\]:(\d+)", changes)]
-        equal(sorted(committed), t.sql("SELECT array_agg(id ORDER BY id) FROM jobs"))
         queue = [int(job) for job in t.jobs()]
+        committed = self.commit_order(queue)
         versions = t.sql("SELECT array_agg(version::text ORDER BY id) FROM items")
         values = t.cache.mget([f"item:{row}" for row in range(self.rows)])
         cached = [(value, version) for value, version in zip(values, versions) if value is not None]
@@ -233,7 +295,7 @@ def measure(servers: Servers, transactions: int, victims: list[str], has_relay: 
     begun = time.monotonic()
     with Fixture(servers) as t:
         try:
-            damage = Workload(t, transactions, has_relay).run(victims)
+            damage = Workload(t, transactions, has_relay, keeps_slots=not set(victims) & set(ADMINISTRATION)).run(victims)
         except Exception:
             servers.nodes.print_logs()
             print(*(relay.said()[-4000:] for relay in t.relays), servers.postgres.said()[-2000:], sep="\n")
@@ -249,7 +311,9 @@ def main() -> None:
         assert plain.lost and plain.stale, "the check misses what plain writes lose"
         victims = [victim for node in ("node1", "node2", "node3") for victim in ("relay", node, "relay", "postgres")]
         equal(measure(servers, 20_000, victims, has_relay=True), Damage())
-    print("2 passed, 0 failed")
+        victims = [victim for other in ("relay", "node2") for victim in (other, *ADMINISTRATION)]
+        equal(measure(servers, 12_000, victims, has_relay=True), Damage())
+    print("3 passed, 0 failed")
 
 
 main()

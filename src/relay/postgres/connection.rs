@@ -4,14 +4,14 @@ use std::io;
 use std::str::FromStr;
 use std::time::Duration;
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use fallible_iterator::FallibleIterator;
 use postgres_protocol::IsNull;
 use postgres_protocol::message::backend::{
     COPY_DATA_TAG, COPY_OUT_RESPONSE_TAG, ErrorResponseBody, Header, Message,
 };
 use postgres_protocol::message::frontend;
-use quorate_base::limits::TXN_BYTES_MAX;
+use quorate_base::limits::{TXN_BYTES_MAX, TXN_MEMORY_BYTES_MAX};
 use quorate_host::Duplex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -31,15 +31,25 @@ pub(crate) struct Connection {
     pub address: String,
     /// For each query.
     pub timeout: Duration,
+    /// The SQLSTATE of the last error.
+    pub(super) code: String,
 }
 
-/// The columns of a result as text, in which NULL is empty.
+/// The columns of a result, in which NULL is empty.
 #[derive(Default)]
-pub(crate) struct Row(Vec<String>);
+pub(crate) struct Row(Vec<Bytes>);
 
 impl Row {
+    pub(crate) fn bytes(&self, column: usize) -> Bytes {
+        self.0.get(column).cloned().unwrap_or_default()
+    }
+
+    /// PostgreSQL sends text only as valid UTF-8.
     pub(crate) fn text(&self, column: usize) -> &str {
-        self.0.get(column).map_or("", String::as_str)
+        self.0
+            .get(column)
+            .and_then(|bytes| str::from_utf8(bytes).ok())
+            .unwrap_or_default()
     }
 
     pub(crate) fn is(&self, column: usize) -> bool {
@@ -90,6 +100,7 @@ impl Connection {
             output: BytesMut::new(),
             address,
             timeout: Duration::from_secs(10),
+            code: String::new(),
         }
     }
 
@@ -121,7 +132,7 @@ impl Connection {
                 self.input[1..5].copy_from_slice(&CUT_BYTES.to_be_bytes());
                 self.to_discard = length - CUT_BYTES as usize;
             }
-            _ if length > TXN_BYTES_MAX => {
+            _ if length > TXN_MEMORY_BYTES_MAX => {
                 return Err(Error::protocol(format_args!(
                     "{} speaks another protocol",
                     self.address
@@ -159,41 +170,41 @@ impl Connection {
         self.receive().await
     }
 
-    fn error_of(&self, body: &ErrorResponseBody) -> Result<Error> {
-        let (mut fields, mut code, mut texts) = (body.fields(), String::new(), Vec::new());
+    fn error_of(&mut self, body: &ErrorResponseBody) -> Result<Error> {
+        let (mut fields, mut texts) = (body.fields(), Vec::new());
         while let Some(field) = fields.next()? {
             let text = String::from_utf8_lossy(field.value_bytes())
                 .trim_end_matches('.')
                 .to_owned();
             match field.type_() {
-                b'C' => code = text,
+                b'C' => self.code = text,
                 b'M' | b'D' | b'H' => texts.push(text),
                 _ => {}
             }
         }
         let said = format!("PostgreSQL at {}: {}", self.address, texts.join(". "));
-        Ok(match code.as_str() {
+        Ok(match self.code.as_str() {
             "28P01" => Error::Refused(format!(
                 "{said}. Check the user, and the password in the URL or PGPASSWORD"
             )),
             "28000" => Error::Refused(format!("{said}. Check the user, sslmode and pg_hba.conf")),
             "3D000" => Error::Refused(format!("{said}. Check the database in the URL")),
             "42501" => Error::Refused(format!(
-                "{said}. Use the same role for `quorate relay install` and the relay"
-            )),
-            // Before PostgreSQL 18, a slot can't pass rows that were written while its publication was missing.
-            "42704" => Error::Refused(format!(
-                "{said}. If the publication was dropped, as by pg_restore --clean, stop the relays and run `quorate relay install`, \
-                 pg_drop_replication_slot() and `quorate relay resume`. Commands since the drop are lost"
+                "{said}. The relay's role must be the owner of the schema quorate, or a member of that role"
             )),
             _ => Error::Temporary(said),
         })
     }
 
-    /// Runs statements, and returns the last row. Without any, all columns are empty.
-    pub(crate) async fn query(&mut self, sql: &str) -> Result<Row> {
+    /// Runs statements, and returns the rows of all.
+    pub(crate) async fn rows(&mut self, sql: &str) -> Result<Vec<Row>> {
         frontend::query(sql, &mut self.output)?;
         self.result().await
+    }
+
+    /// Runs statements, and returns the last row. Without any, all columns are empty.
+    pub(crate) async fn query(&mut self, sql: &str) -> Result<Row> {
+        Ok(self.rows(sql).await?.pop().unwrap_or_default())
     }
 
     /// As [`Connection::query`], for one statement with a value for `$1`.
@@ -207,27 +218,39 @@ impl Connection {
         bound.map_err(|_| Error::Fatal("an argument is too long for PostgreSQL".into()))?;
         frontend::execute("", 0, &mut self.output)?;
         frontend::sync(&mut self.output);
-        self.result().await
+        Ok(self.result().await?.pop().unwrap_or_default())
     }
 
-    pub(super) async fn result(&mut self) -> Result<Row> {
+    pub(super) async fn result(&mut self) -> Result<Vec<Row>> {
         self.flush().await?;
         within(self.timeout, &self.address.clone(), async {
-            let mut row = Row::default();
+            let mut rows = Vec::new();
             loop {
                 match self.receive().await? {
                     Message::DataRow(body) => {
-                        let text = |range| String::from_utf8_lossy(&body.buffer()[range]).into_owned();
-                        row = Row(body
+                        // A copy, since a slice would keep the whole input buffer alive.
+                        let bytes = Bytes::copy_from_slice(body.buffer());
+                        let columns = body
                             .ranges()
-                            .map(|range| Ok(range.map(text).unwrap_or_default()))
-                            .collect()?);
+                            .map(|range| Ok(bytes.slice(range.unwrap_or_default())));
+                        rows.push(Row(columns.collect()?));
                     }
-                    Message::ReadyForQuery(_) | Message::CopyOutResponse(_) => return Ok(row),
+                    Message::ReadyForQuery(_) | Message::CopyOutResponse(_) => return Ok(rows),
                     _ => {}
                 }
             }
         })
         .await
     }
+}
+
+/// A string constant of SQL, since connections for replication take no parameters. It is the same with any `standard_conforming_strings`.
+pub(crate) fn literal(text: &str) -> String {
+    postgres_protocol::escape::escape_literal(&text.replace('\0', " "))
+}
+
+/// A constant of the type `bigint[]`.
+pub(crate) fn array(numbers: impl IntoIterator<Item = impl ToString>) -> String {
+    let numbers: Vec<String> = numbers.into_iter().map(|number| number.to_string()).collect();
+    format!("'{{{}}}'::bigint[]", numbers.join(","))
 }

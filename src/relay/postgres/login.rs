@@ -12,13 +12,30 @@ use super::tls::{Channel, SslMode};
 use super::url::Url;
 use crate::error::Error;
 
-const SETTINGS: [(&str, &str); 5] = [
+/// These override the settings of the role, the database and the server.
+const SETTINGS: &[(&str, &str)] = &[
     ("client_encoding", "UTF8"),
     ("search_path", "pg_catalog, pg_temp"),
     ("default_transaction_isolation", "read committed"),
     ("standard_conforming_strings", "on"),
     // Frees the slot of a relay that is frozen or cut off.
     ("wal_sender_timeout", "10s"),
+    // The relay has time limits of its own. But a query that it has given up must not wait for a lock for ever.
+    ("statement_timeout", "0"),
+    ("idle_session_timeout", "0"),
+    ("idle_in_transaction_session_timeout", "0"),
+    ("lock_timeout", "5s"),
+    ("default_transaction_read_only", "off"),
+    // What the relay writes needs no standby: after a failover, it writes that again.
+    ("synchronous_commit", "local"),
+    // The outbox's statistics are never right for long, and most of its pages hold deleted rows.
+    ("enable_seqscan", "off"),
+    ("enable_bitmapscan", "off"),
+    ("enable_indexscan", "on"),
+    ("enable_nestloop", "on"),
+    ("jit", "off"),
+    ("max_parallel_workers_per_gather", "0"),
+    ("work_mem", "32MB"),
 ];
 
 /// Why a login has failed, by what can be tried next at the same address.
@@ -169,7 +186,11 @@ impl Login<'_> {
         ];
         // The server applies `options` first, so our settings override them.
         let options = url.options.as_deref().map(|options| ("options", options));
-        let startup = login.into_iter().chain(options).chain(SETTINGS).chain(setting);
+        let startup = login
+            .into_iter()
+            .chain(options)
+            .chain(SETTINGS.iter().copied())
+            .chain(setting);
         frontend::startup_message(startup, &mut connection.output)?;
         Authentication { url, host, channel }.run(&mut connection).await?;
         match prepare(&mut connection).await {

@@ -1,10 +1,13 @@
-//! Asks PostgreSQL about the installation, the slot and the WAL.
+//! Looks at the replication slot, and creates it.
+
+use std::time::Duration;
 
 use super::connection::Connection;
 use crate::Name;
 use crate::error::{Error, Result};
-use crate::position::{History, Lsn, Timestamp};
-use crate::queue::Snapshot;
+use crate::wal::{Lsn, Timestamp};
+
+const PUBLICATION: &str = "SELECT true FROM pg_publication WHERE pubname = 'quorate'";
 
 /// A slot and its server at one moment.
 pub(crate) struct Slot {
@@ -24,104 +27,112 @@ fn matches_standby(setting: &str, application: &str) -> bool {
 }
 
 impl Connection {
-    pub(crate) async fn has_schema(&mut self) -> Result<bool> {
-        Ok(self
-            .query("SELECT to_regclass('quorate.relays') IS NOT NULL")
-            .await?
-            .is(0))
-    }
-
-    pub(crate) async fn is_installed(&mut self, name: &Name) -> Result<bool> {
-        let sql = format!("SELECT true FROM quorate.relays WHERE name = '{name}'");
-        Ok(self.has_schema().await? && self.query(&sql).await?.is(0))
-    }
-
-    pub(crate) async fn require_installed(&mut self, name: &Name) -> Result<()> {
-        if self.query("SELECT pg_is_in_recovery()").await?.is(0) {
-            return Err(Error::Refused(format!(
-                "PostgreSQL at {} is a standby. Name the primary in the URL",
-                self.address
-            )));
-        }
-        if self.is_installed(name).await? {
-            return Ok(());
-        }
-        Err(Error::Fatal(format!(
-            "the relay '{name}' is not installed in this database at {}. Run `quorate relay install` with the same options",
-            self.address
-        )))
-    }
-
-    /// Whether the slot exists, even if it is invalidated. Fails if the name is taken by one that can't be the relay's.
+    /// Whether the slot exists, even if it is unusable. Fails if the name is taken by one that can't be the relay's.
     pub(crate) async fn has_slot(&mut self, name: &Name) -> Result<bool> {
         let sql = format!(
             "SELECT true, database = current_database() AND plugin = 'pgoutput' FROM pg_replication_slots WHERE slot_name = '{name}'"
         );
         let row = self.query(&sql).await?;
         if row.is(0) && !row.is(1) {
-            return Err(Error::Fatal(format!(
-                "the slot '{name}' at {} belongs to another database or program. Choose another --name",
+            return Err(Error::Refused(format!(
+                "the slot '{name}' at {} belongs to another database or program. Choose another --name. If this database replaces \
+                 that one, stop its relays and run SELECT pg_drop_replication_slot('{name}')",
                 self.address
             )));
         }
         Ok(row.is(0))
     }
 
-    /// [`Error::Gap`] if the slot is lost.
-    pub(crate) async fn slot(&mut self, name: &Name) -> Result<Slot> {
+    /// `None` if it is missing, invalidated or being created, or has lost its publication.
+    pub(crate) async fn slot(&mut self, name: &Name) -> Result<Option<Slot>> {
         let sql = format!(
-            "SELECT true, wal_status = 'lost', coalesce(active_pid, 0), confirmed_flush_lsn, restart_lsn, pg_current_wal_flush_lsn(), \
-             (extract(epoch FROM clock_timestamp() - '2000-01-01 00:00+00') * 1000000)::bigint, \
+            "SELECT true, coalesce(active_pid, 0), confirmed_flush_lsn, restart_lsn, pg_current_wal_flush_lsn(), {}, \
              current_setting('synchronous_standby_names'), current_setting('application_name') \
-             FROM pg_replication_slots WHERE slot_name = '{name}' AND database = current_database()"
+             FROM pg_replication_slots WHERE slot_name = '{name}' AND database = current_database() AND plugin = 'pgoutput' \
+             AND wal_status <> 'lost' AND confirmed_flush_lsn IS NOT NULL AND EXISTS ({PUBLICATION})",
+            timestamp("clock_timestamp()")
         );
         let row = self.query(&sql).await?;
-        let is = |what: &str| format!("the replication slot '{name}' at {} is {what}", self.address);
         if !row.is(0) {
-            return Err(Error::Gap(is(
-                "lost: it was dropped, or hasn't survived a failover, restore or upgrade",
-            )));
-        } else if row.is(1) {
-            return Err(Error::Gap(is(
-                "lost: PostgreSQL has invalidated it, usually because of max_slot_wal_keep_size",
-            )));
-        } else if row.text(3).is_empty() {
-            return Err(Error::Temporary(is(
-                "being created, which waits for all open transactions",
-            )));
+            return Ok(None);
         }
-        Ok(Slot {
-            holder: Some(row.get(2)?).filter(|pid| *pid != 0),
-            confirmed: row.get(3)?,
-            restart: row.get(4)?,
-            wal_end: row.get(5)?,
-            now: row.get(6)?,
-            is_synchronous: matches_standby(row.text(7), row.text(8)),
-        })
+        Ok(Some(Slot {
+            holder: Some(row.get(1)?).filter(|pid| *pid != 0),
+            confirmed: row.get(2)?,
+            restart: row.get(3)?,
+            wal_end: row.get(4)?,
+            now: row.get(5)?,
+            is_synchronous: matches_standby(row.text(6), row.text(7)),
+        }))
     }
 
-    /// Needs a connection for replication.
-    pub(crate) async fn history(&mut self) -> Result<History> {
-        let row = self.query("IDENTIFY_SYSTEM").await?;
-        let timeline = row.get(1)?;
-        let mut ends = vec![(timeline, row.get(2)?)];
-        if timeline > 1 {
-            let file = self.query(&format!("TIMELINE_HISTORY {timeline}")).await?;
-            // The other lines are empty or comments.
-            ends.extend(file.text(1).lines().filter_map(|line| {
-                let mut words = line.split_whitespace();
-                Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
-            }));
-        }
-        Ok(History {
-            system: row.get(0)?,
-            timeline,
-            ends,
-        })
+    pub(crate) async fn has_publication(&mut self) -> Result<bool> {
+        Ok(self.query(PUBLICATION).await?.is(0))
     }
 
-    pub(crate) async fn snapshot(&mut self) -> Result<Snapshot> {
-        let row = self.query("SELECT pg_current_snapshot()").await?;
-        Snapshot::parse(row.text(0)).ok_or_else(|| Error::protocol("a malformed snapshot"))
+    /// Replaces an unusable slot, which waits for all open transactions. The caller has the lock for administration.
+    pub(crate) async fn create_slot(&mut self, name: &Name) -> Result<()> {
+        // First, so that a crash can't leave a new slot without it.
+        self.query(&format!(
+            "UPDATE quorate.progress SET is_slot_new = true WHERE name = '{name}'"
+        ))
+        .await?;
+        self.drop_slot(name).await?;
+        // pgoutput needs a publication, which must be older than the slot. It stays empty.
+        if !self.has_publication().await? {
+            self.query("CREATE PUBLICATION quorate").await?;
+        }
+        // Standbys copy only slots with this flag.
+        let has_failover = self
+            .query("SELECT current_setting('server_version_num')::int >= 170000")
+            .await?
+            .is(0);
+        let failover = if has_failover { ", failover => true" } else { "" };
+        self.query(&format!(
+            "SELECT pg_create_logical_replication_slot('{name}', 'pgoutput'{failover})"
+        ))
+        .await
+        .map(drop)
     }
+
+    pub(crate) async fn require_free_slot(&mut self, name: &Name) -> Result<()> {
+        let sql = format!("SELECT active, active_pid FROM pg_replication_slots WHERE slot_name = '{name}'");
+        let holder = self.query(&sql).await?;
+        if holder.is(0) {
+            return Err(Error::Temporary(format!(
+                "the slot '{name}' is in use by PostgreSQL's process {}. Stop all relays first",
+                holder.text(1)
+            )));
+        }
+        Ok(())
+    }
+
+    pub(crate) async fn drop_slot(&mut self, name: &Name) -> Result<()> {
+        if self.has_slot(name).await? {
+            self.require_free_slot(name).await?;
+            self.query(&format!("SELECT pg_drop_replication_slot('{name}')"))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Keeps installations and the creation of slots from running at the same time, until this connection closes. The lock's number is
+    /// "quorate" in ASCII.
+    pub(crate) async fn lock_administration(&mut self, limit: Duration) -> Result<()> {
+        // PostgreSQL gives up a little earlier, so that nothing happens after an error.
+        self.timeout = limit + Duration::from_secs(5);
+        self.query(&format!(
+            "SET lock_timeout = 0; SET statement_timeout = {}",
+            limit.as_millis()
+        ))
+        .await?;
+        self.query("SELECT pg_advisory_lock(x'71756f72617465'::bigint)")
+            .await
+            .map(drop)
+    }
+}
+
+/// The SQL for a `timestamptz` as a [`Timestamp`].
+pub(super) fn timestamp(time: &str) -> String {
+    format!("(extract(epoch FROM {time} - '2000-01-01 00:00+00') * 1000000)::bigint")
 }

@@ -5,25 +5,36 @@ use postgres_protocol::message::{backend, frontend};
 
 use super::connection::Connection;
 use crate::Relay;
-use crate::commit::{Event, Header, Kind, Message};
 use crate::error::{Error, Result};
-use crate::position::Lsn;
+use crate::ledger::Id;
+use crate::wal::{Header, Lsn};
+
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    Begin(Header),
+    /// The transaction says that it has rows in the outbox.
+    Emitted(Id),
+    /// A message of version 0.3.
+    Old(Bytes),
+    /// With the end of its record.
+    Commit(Lsn),
+    /// All commits before this were sent.
+    Progress(Lsn),
+}
 
 pub(crate) struct Stream {
     connection: Connection,
-    /// The secret prefix of the messages from `quorate.send`.
-    pub prefix: String,
+    /// Of the messages of version 0.3, while there may be some.
+    old_prefix: Option<String>,
     /// The process in PostgreSQL that holds the slot for this stream.
     pub pid: u32,
 }
 
 impl Stream {
     /// Takes the slot, and begins at its confirmed position.
-    pub(crate) async fn start(relay: &Relay) -> Result<Stream> {
+    pub(crate) async fn start(relay: &Relay, old_prefix: Option<String>) -> Result<Stream> {
         let mut connection = Connection::for_replication(&relay.url).await?;
-        let row = connection
-            .query("SELECT prefix, pg_backend_pid() FROM quorate.secret")
-            .await?;
+        let pid = connection.query("SELECT pg_backend_pid()").await?.get(0)?;
         let options = "proto_version '1', publication_names 'quorate', messages 'true'";
         connection
             .query(&format!(
@@ -33,8 +44,8 @@ impl Stream {
             .await?;
         Ok(Stream {
             connection,
-            prefix: row.get(0)?,
-            pid: row.get(1)?,
+            old_prefix,
+            pid,
         })
     }
 
@@ -47,10 +58,16 @@ impl Stream {
                     self.connection.address
                 )));
             };
-            if let Some(event) = decode(body.data(), &self.prefix)? {
+            if let Some(event) = decode(body.data(), self.old_prefix.as_deref())? {
                 return Ok(event);
             }
         }
+    }
+
+    /// Whether it has failed for an object or a file that is missing, as any later stream of this slot would. Before PostgreSQL 18, a slot
+    /// can't pass rows that were written while its publication was gone, as during `pg_restore --clean`.
+    pub(crate) fn is_unreadable(&self) -> bool {
+        matches!(self.connection.code.as_str(), "42704" | "58P01")
     }
 
     /// Shows that this relay is alive, and asks for an [`Event::Progress`]. PostgreSQL may forget the WAL before `confirmed`.
@@ -74,7 +91,7 @@ impl Stream {
 }
 
 /// `None` for what doesn't concern the relay.
-fn decode(mut data: &[u8], prefix: &str) -> Result<Option<Event>> {
+fn decode(mut data: &[u8], old_prefix: Option<&str>) -> Result<Option<Event>> {
     if data.try_get_u8()? == b'k' {
         return Ok(Some(Event::Progress(Lsn(data.try_get_u64()?))));
     }
@@ -92,40 +109,22 @@ fn decode(mut data: &[u8], prefix: &str) -> Result<Option<Event>> {
         }
         b'M' => {
             let (is_transactional, _lsn) = (data.try_get_u8()? == 1, data.try_get_u64()?);
-            match data.strip_prefix(prefix.as_bytes()) {
+            let content = |prefix: &str| match data.strip_prefix(prefix.as_bytes()) {
                 // The prefix ends with a zero, and the content's length follows.
-                Some([0, _, _, _, _, content @ ..]) if is_transactional => {
-                    Some(message(content).map_or(Event::Oversized, Event::Message))
-                }
+                Some([0, _, _, _, _, content @ ..]) if is_transactional => Some(content),
                 _ => None,
+            };
+            match content("quorate") {
+                Some(mut content) if content.len() == 16 => Some(Event::Emitted(Id {
+                    era: content.get_i64(),
+                    xid: content.get_u64(),
+                })),
+                _ => old_prefix
+                    .and_then(content)
+                    .map(|content| Event::Old(Bytes::copy_from_slice(content))),
             }
         }
         _ => None,
-    })
-}
-
-/// Decodes what `quorate.send` has encoded. `None` if the connection has cut it.
-fn message(content: &[u8]) -> Option<Message> {
-    // A copy, since a slice would keep the whole input buffer alive.
-    let mut content = Bytes::copy_from_slice(content);
-    let kind = match content.try_get_u8().ok()? {
-        b'c' => Kind::Command,
-        b'i' => Kind::Invalidation,
-        b'r' => Kind::Receipt,
-        _ => return None,
-    };
-    let (database, count) = (content.try_get_u32().ok()?, content.try_get_u32().ok()?);
-    if !(1..=quorate_base::limits::COMMAND_ARGS_MAX).contains(&(count as usize)) {
-        return None;
-    }
-    let word = |_| {
-        let length = content.try_get_u32().ok()? as usize;
-        (length <= content.len()).then(|| content.split_to(length))
-    };
-    Some(Message {
-        kind,
-        database,
-        words: (0..count).map(word).collect::<Option<_>>()?,
     })
 }
 
@@ -134,29 +133,33 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_whole_message_with_the_secret_prefix_is_a_command() {
-        let content = b"c\0\0\0\x03\0\0\0\x02\0\0\0\x03DEL\0\0\0\x01k";
-        let data = [
-            &b"w"[..],
-            &[0; 24],
-            b"M\x01",
-            &[0; 8],
-            b"secret\0\0\0\0\x15",
-            content,
-        ]
-        .concat();
-        let expected = Message {
-            kind: Kind::Command,
-            database: 3,
-            words: vec!["DEL".into(), "k".into()],
+    fn only_whole_messages_with_a_known_prefix_count() {
+        let message = |prefix: &str| {
+            [
+                &b"w"[..],
+                &[0; 24],
+                b"M\x01",
+                &[0; 8],
+                prefix.as_bytes(),
+                b"\0\0\0\0\x10",
+                &[0; 15],
+                b"\x07",
+            ]
+            .concat()
         };
-        assert_eq!(decode(&data, "secret"), Ok(Some(Event::Message(expected))));
-        assert_eq!(decode(&data, "secre"), Ok(None));
+        let data = message("quorate");
+        assert_eq!(
+            decode(&data, None),
+            Ok(Some(Event::Emitted(Id { era: 0, xid: 7 })))
+        );
         for end in 0..data.len() {
-            assert!(
-                !matches!(decode(&data[..end], "secret"), Ok(Some(Event::Message(_)))),
-                "{end}"
-            );
+            assert!(!matches!(decode(&data[..end], None), Ok(Some(_))), "{end}");
         }
+        assert!(matches!(
+            decode(&message("quorate:x"), Some("quorate:x")),
+            Ok(Some(Event::Old(_)))
+        ));
+        assert_eq!(decode(&message("quorate:xy"), Some("quorate:x")), Ok(None));
+        assert_eq!(decode(&message("quorate:x"), None), Ok(None));
     }
 }

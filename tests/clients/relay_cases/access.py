@@ -61,16 +61,18 @@ def test_only_allowed_roles_emit_but_all_writers_invalidate(t: Fixture) -> None:
     equal(t.sql("SELECT array_agg(proname) FROM pg_proc WHERE prosecdef AND coalesce(proconfig::text, '') !~ 'search_path'"), None)
 
 
-def test_messages_with_another_prefix_are_ignored(t: Fixture) -> None:
-    t.start()
-    t.sql("SELECT pg_create_logical_replication_slot('copy', 'test_decoding')")
-    t.emit("RPUSH", "jobs", "once")
+def test_a_role_that_may_read_everything_can_change_nothing(t: Fixture) -> None:
+    t.run("install")
+    t.sql("CREATE ROLE reports LOGIN IN ROLE pg_read_all_data")
+    reports = t.connect("reports")
+    for statement in ("SELECT quorate.send('c', 0, '{PING}')", "DELETE FROM quorate.outbox", "INSERT INTO quorate.skipped VALUES ('a', 1, 1, '')"):
+        raises(psycopg.errors.InsufficientPrivilege, "permission denied", partial(reports.execute, statement))
+    late = t.connect()
+    with late.transaction():
+        xid = late.execute("SELECT pg_current_xact_id()::text::bigint, quorate.emit('RPUSH', 'jobs', 'second')").fetchone()[0]
+        for content in (f"int8send(quorate.era()) || int8send({xid}::bigint)", "'\\x63 00000000 00000001 00000004 50494e47'::bytea", "''::bytea"):
+            reports.execute(f"SELECT pg_logical_emit_message(flag, 'quorate', {content}) FROM unnest('{{t,f}}'::bool[]) flag")
+        t.emit("RPUSH", "jobs", "first")
+    t.relay()
     t.catch_up()
-    message = t.sql("SELECT data FROM pg_logical_slot_get_binary_changes('copy', NULL, NULL) WHERE position('message:' IN data) = 1")
-    head, content = message.split(b" content:", 1)
-    for is_transactional in (True, False):
-        t.sql("SELECT pg_logical_emit_message(%s, 'quorate', %s)", is_transactional, content)
-    t.catch_up()
-    equal((t.jobs(), t.dead_letters()), (["once"], []))
-    prefix = head.decode().split("prefix: ")[1].split(",")[0]
-    equal(t.sql("SELECT count(*) FROM pg_proc WHERE strpos(prosrc, %s) > 0", prefix), 0)  # which every role may read
+    equal((t.jobs(), t.dead_letters()), (["first", "second"], []))

@@ -123,16 +123,39 @@ def test_bad_commits_in_a_backlog_spare_their_neighbours(t: Fixture) -> None:
     equal(len(t.dead_letters()), len(bad) + 1)
 
 
-def test_an_oversized_commit_becomes_a_short_dead_letter(t: Fixture) -> None:
+def test_an_oversized_commit_fails_in_postgres(t: Fixture) -> None:
+    t.run("install")
+    calls = ["emit('RPUSH', 'jobs', repeat('x', 1 << 20)) FROM generate_series(1, 73)", "emit('SET', 'k', repeat('x', (64 << 20) + 1))"]
+    for call in [*calls, "emit('INCR', 'n') FROM generate_series(1, 150000)"]:
+        raises(psycopg.errors.ProgramLimitExceeded, "quorate", partial(t.sql, f"SELECT quorate.{call}"))
+    equal(t.outbox(), 0)
+
+
+def test_the_largest_commits_arrive(t: Fixture) -> None:
     t.start()
-    with t.db.transaction():
-        t.sql("SELECT quorate.emit('RPUSH', 'jobs', repeat('x', 1 << 20)) FROM generate_series(1, 73)")
-        receipt = t.receipt()
-    mentions(t.outcome(receipt), "failed: ")
-    [letter] = t.dead_letters()
-    assert len(letter["commands"]) < 1 << 20 and letter["cut"] == "1"
-    assert isinstance(json.loads(letter["commands"]), list)
-    equal(t.cache.llen("jobs"), 0)
+    for call in ("emit('SET', 'large', repeat('x', 1 << 20))", "emit('INCR', 'count')"):
+        fill = f"LOOP BEGIN PERFORM quorate.{call}; EXCEPTION WHEN program_limit_exceeded THEN EXIT; END; END LOOP"
+        with t.db.transaction():
+            t.sql("SELECT quorate.emit('INCR', 'count') FROM generate_series(1, %s::int)", 140_000 * ("INCR" in call))
+            t.sql(f"DO $$ BEGIN {fill}; END $$")
+            count, receipt = t.outbox(), t.receipt()
+        equal(t.outcome(receipt), "applied")
+        t.wait_until_outbox_is_empty()
+    equal((t.cache.strlen("large"), t.cache.get("count")), (1 << 20, str(count)))
+
+
+def test_a_script_on_all_keys_gets_through_while_others_write(t: Fixture) -> None:
+    t.start()
+    t.cache.mset({f"views:{n}": "cached" for n in range(1000)})
+    t.emit("EVAL", "for _, key in ipairs(redis.call('KEYS', ARGV[1])) do redis.call('DEL', key) end", 0, "views:*")
+    receipt = t.receipt()
+
+    def write() -> None:
+        while not t.cache.pipeline(transaction=False).incr("visits").exists(receipt).execute()[1]:
+            pass
+
+    in_threads([write] * 3)
+    equal((t.cache.keys("views:*"), t.dead_letters()), ([], []))
 
 
 def test_a_backlog_shares_transactions(t: Fixture) -> None:

@@ -12,7 +12,7 @@ import redis
 
 from support import relays
 from support.nodes import Nodes
-from support.postgres import Connection, Postgres
+from support.postgres import Connection, Postgres, program
 from support.relays import Relay
 from support.wait import TIMEOUT_SECONDS, wait_until
 
@@ -82,6 +82,12 @@ class Fixture(contextlib.ExitStack):
     def slot(self, expression: str) -> Any:
         return self.sql(f"SELECT {expression} FROM pg_replication_slots WHERE slot_name = %s", self.name)
 
+    def outbox(self) -> int:
+        return self.sql("SELECT count(*) FROM quorate.outbox")
+
+    def wait_until_outbox_is_empty(self) -> None:
+        wait_until("the outbox is empty", lambda: self.outbox() == 0)
+
     def wait_until_confirmed(self) -> None:
         end = self.sql("SELECT pg_current_wal_lsn()")
         wait_until("the slot has advanced", lambda: self.slot(f"confirmed_flush_lsn >= '{end}'"))
@@ -89,6 +95,16 @@ class Fixture(contextlib.ExitStack):
     def drop_slots(self) -> None:
         wait_until("no slot is in use", lambda: not self.sql("SELECT bool_or(active) FROM pg_replication_slots"))
         self.sql("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+
+    def stop(self, relay: Relay) -> None:
+        relay.stop()
+        wait_until("the slot is free", lambda: not self.slot("active"))
+
+    def dump(self, *options: str) -> None:
+        self.postgres.run(program("pg_dump"), "--format=custom", "--file=dump", *options, self.url)
+
+    def restore(self, *options: str) -> None:
+        self.postgres.run(program("pg_restore"), "--dbname", self.url, *options, "dump")
 
     def run(self, *arguments: str, url: str = "", code: int = 0) -> str:
         return relays.run(*arguments, url or self.url, "--name", self.name, *self.cluster_flags, code=code)

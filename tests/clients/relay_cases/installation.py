@@ -2,11 +2,9 @@
 
 from concurrent.futures import ThreadPoolExecutor
 
-import psycopg
-
 from relay_cases.fixture import Fixture, mentions
-from support.expect import equal, raises
-from support.postgres import program
+from support import relays
+from support.expect import equal
 from support.wait import wait_until
 
 
@@ -42,38 +40,33 @@ def test_the_slot_is_a_failover_slot_from_postgres_17_on(t: Fixture) -> None:
     equal(t.slot("to_jsonb(pg_replication_slots) -> 'failover'"), True if t.db.info.server_version >= 170000 else None)
 
 
-def test_a_schema_loaded_without_data_says_what_it_needs(t: Fixture) -> None:
+def test_a_schema_loaded_without_data_takes_commands(t: Fixture) -> None:
     t.run("install")
     t.sql("CREATE TABLE users (id int); SELECT quorate.invalidate('users', 'user:{id}')")
-    t.postgres.run(program("pg_dump"), "--schema-only", "--format=custom", "--file=schema", t.url)
+    t.dump("--schema-only")
     t.run("uninstall")
     t.sql("DROP TABLE users")
-    t.postgres.run(program("pg_restore"), "--dbname", t.url, "schema")
-    for_tests = "INSERT INTO quorate.secret VALUES (gen_random_uuid())"
-    for advice in ("quorate relay install", for_tests):
-        raises(psycopg.DatabaseError, advice, lambda: t.sql("INSERT INTO users VALUES (1)"))
-    t.sql(f"BEGIN; {for_tests}; INSERT INTO users VALUES (1); ROLLBACK")
-    t.start()
+    t.restore()
+    t.sql("INSERT INTO quorate.secret VALUES (gen_random_uuid())")  # as test setups for 0.3 do
     t.cache.set("user:1", "cached")
     t.sql("INSERT INTO users VALUES (1)")
+    t.start()
     t.catch_up()
     equal(t.cache.get("user:1"), None)
 
 
-def test_the_advice_after_a_restore_in_place_works(t: Fixture) -> None:
-    t.run("install")
-    t.postgres.run(program("pg_dump"), "--format=custom", "--file=dump", t.url)
-    t.postgres.run(program("pg_restore"), "--clean", "--dbname", t.url, "dump")
-    relay = t.relay()
-    if t.db.info.server_version < 180000:  # later versions skip a missing publication
-        wait_until("the relay misses the publication", lambda: "does not exist" in relay.said())
-        relay.stop()
-        mentions(relay.said(), "relay install", "pg_drop_replication_slot", "relay resume")
-        t.run("install")
-        t.drop_slots()
-        t.run("resume")
-        t.relay()
+def test_the_printed_sql_needs_no_slot_no_cluster_and_no_superuser(t: Fixture) -> None:
+    t.restart_postgres(wal_level="replica")
+    t.sql(f'CREATE ROLE migrator LOGIN; CREATE ROLE "it\'s" LOGIN; ALTER DATABASE {t.name} OWNER TO migrator')
+    for _ in range(2):
+        t.connect("migrator").execute(relays.run("sql", "--allow", "it's"))
+    t.connect("it's").execute("SELECT quorate.emit('RPUSH', 'jobs', 'early')")
+    equal(t.sql("SELECT command FROM quorate.commands"), ["RPUSH", "jobs", "early"])
+    t.restart_postgres()
+    t.start()
+    t.connect("migrator").execute(relays.run("sql"))
     t.catch_up()
+    equal(t.jobs(), ["early"])
 
 
 def test_uninstall_keeps_only_dead_letters(t: Fixture) -> None:
@@ -86,7 +79,8 @@ def test_uninstall_keeps_only_dead_letters(t: Fixture) -> None:
     t.catch_up()
     relay.stop()
     wait_until("the slot is free", lambda: not t.slot("active"))
-    t.run("uninstall")
+    t.emit("RPUSH", "jobs", "dropped")
+    mentions(t.run("uninstall"), "1 commits were still waiting")
     for rest in ("pg_replication_slots", "pg_publication", "pg_trigger", "pg_namespace WHERE nspname = 'quorate'"):
         equal((rest, t.sql(f"SELECT count(*) FROM {rest}")), (rest, 0))
     equal((t.cache.get(t.position), len(t.dead_letters())), (None, 1))
@@ -100,10 +94,15 @@ def test_each_name_gets_all_commands_until_it_is_uninstalled(t: Fixture) -> None
     second = t.start()
     t.emit("RPUSH", "jobs", "twice")
     wait_until("both relays have applied the commit", lambda: t.jobs() == ["twice"] * 2)
-    second.stop()
-    wait_until("the slot is free", lambda: not t.slot("active"))
+    t.wait_until_outbox_is_empty()
+    t.stop(second)
+    t.emit("RPUSH", "jobs", "kept")
+    t.name = t.name.removesuffix("_second")
+    t.wait_until_confirmed()
+    t.name += "_second"
+    equal(t.outbox(), 1)
     t.run("uninstall")
-    t.catch_up()
+    t.wait_until_outbox_is_empty()
 
 
 def test_advice_on_wal_level_fits_the_provider(t: Fixture) -> None:
@@ -154,6 +153,10 @@ def test_bad_arguments_are_named(t: Fixture) -> None:
     mentions(t.run("install", url=f"{t.url}?channel_binding=always", code=2), "channel_binding", "require")
     mentions(t.run("install", url=t.postgres.url("missing"), code=1), "missing")
     mentions(t.run("install", "--allow", "stranger", code=1), "stranger")
+    mentions(t.run("resume", code=1), "not installed")
+    mentions(t.run("retry", code=2), "--xid", "--letter", "--all")
+    mentions(t.run("retry", "--letter", "7", code=2), "hyphen")
+    mentions(relays.run(t.url, "--addr", "nowhere", code=2), "HOST:PORT")
     t.name = "it's odd"
     mentions(t.run("install", code=2), "name")
     equal(t.sql("SELECT count(*) FROM pg_replication_slots"), 0)

@@ -1,7 +1,6 @@
-"""The stored position: redelivery, gaps, lost slots, and restored or replaced servers."""
+"""The ledger in the cluster: redelivery, gaps, lost slots, and other databases."""
 
 import contextlib
-import shutil
 
 from relay_cases.fixture import Fixture, mentions
 from support.expect import equal
@@ -79,51 +78,75 @@ def test_a_missing_position_is_a_gap(t: Fixture) -> None:
     equal(t.jobs(), ["waiting", "resumed"])
 
 
-def test_a_dropped_slot_stops_the_relay(t: Fixture) -> None:
-    t.run("install")
-    t.emit("RPUSH", "jobs", "lost")
+def test_a_dropped_slot_loses_nothing(t: Fixture) -> None:
+    relay = t.start()
+    t.emit("RPUSH", "jobs", "applied")
+    t.catch_up()
+    relay.kill()
+    early = t.connect()
+    with early.transaction():
+        early.execute("SELECT quorate.emit('RPUSH', 'jobs', 'began early')")
+        t.emit("RPUSH", "jobs", "between")
+        early.execute("SELECT quorate.emit('RPUSH', 'jobs', 'ended late')")
     t.drop_slots()
-    check_that_only_resume_helps(t, "slot", t.name)
-    equal(t.jobs(), ["resumed"])
+    t.run("install")
+    t.emit("RPUSH", "jobs", "in the new slot")
+    relay.start()
+    t.catch_up()
+    equal(t.jobs(), ["applied", "between", "began early", "ended late", "in the new slot"])
+    t.wait_until_outbox_is_empty()
 
 
-def test_an_invalidated_slot_stops_the_relay(t: Fixture) -> None:
+def test_commits_arrive_while_a_new_slot_waits_for_a_transaction(t: Fixture) -> None:
+    t.run("install")
+    t.drop_slots()
+    long = t.connect()
+    with long.transaction():
+        long.execute("SELECT quorate.emit('RPUSH', 'jobs', 'long')")
+        relay = t.relay()
+        wait_until("the slot is being created", lambda: t.slot("confirmed_flush_lsn IS NULL"))
+        t.emit("RPUSH", "jobs", "meanwhile")
+        t.catch_up()
+    wait_until("the relay streams", lambda: t.sql("SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming'"))
+    t.catch_up()
+    equal((t.jobs(), relay.is_active()), (["meanwhile", "long"], True))
+
+
+def test_an_invalidated_slot_loses_nothing(t: Fixture) -> None:
     t.restart_postgres(max_slot_wal_keep_size="1MB")
     assert "max_slot_wal_keep_size" not in t.run("install")
-    for _ in range(2):
-        t.emit("RPUSH", "jobs", "lost")
+    for n in range(2):
+        t.emit("RPUSH", "jobs", n)
         t.sql("SELECT pg_switch_wal(); CHECKPOINT")
     equal(t.slot("wal_status"), "lost")
     t.restart_postgres()
-    check_that_only_resume_helps(t, "slot", "max_slot_wal_keep_size")
-    equal(t.jobs(), ["resumed"])
+    t.relay()
+    t.catch_up()
+    equal(t.jobs(), ["0", "1"])
+    wait_until("the slot is replaced", lambda: t.slot("wal_status") == "reserved")
 
 
-def test_a_restored_or_other_postgres_stops_the_relay(t: Fixture) -> None:
+def test_commits_that_something_else_took_from_the_slot_arrive(t: Fixture) -> None:
+    t.run("install")
+    t.emit("RPUSH", "jobs", "passed")
+    t.sql("SELECT pg_replication_slot_advance(%s, pg_current_wal_lsn())", t.name)
+    t.relay()
+    wait_until("the job arrives", lambda: t.jobs() == ["passed"])
+
+
+def test_another_database_gets_the_position_only_by_resume(t: Fixture) -> None:
     t.run("install")
     t.postgres = t.enter_context(contextlib.closing(Postgres()))
     t.url = t.postgres.url(t.name)
     with t.postgres.connect() as admin:
         admin.execute(f"CREATE DATABASE {t.name}")
-    mentions(t.run("install", code=1), "system")
+    t.db = t.connect()
+    mentions(t.run("install", code=1), "system", "--name", "relay resume")
+    equal(t.sql("SELECT to_regnamespace('quorate')"), None)
     foreign = t.cache.getdel(t.position)
     t.run("install")
-    own = t.cache.getset(t.position, foreign)
-    mentions(t.run(code=1), "system")
-    t.cache.set(t.position, own)
-
-    t.postgres.stop()
-    t.postgres.run("cp", "-a", "data", "backup")
-    t.restart_postgres()
-    t.sql("CREATE TABLE later AS SELECT generate_series(1, 50000)")
-    relay = t.relay()
-    t.catch_up()
-    t.postgres.crash()
-    shutil.rmtree(t.postgres.data)
-    t.postgres.run("mv", "backup", "data")
-    t.restart_postgres()
-    mentions(relay.exits(1), "restored")
-    check_that_only_resume_helps(t, "restored")
+    t.cache.set(t.position, foreign)
+    check_that_only_resume_helps(t, "system")
     equal(t.jobs(), ["resumed"])
 
 

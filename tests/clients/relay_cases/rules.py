@@ -105,7 +105,7 @@ def test_keys_are_independent_of_the_writers_settings(t: Fixture) -> None:
 
 def test_a_bulk_change_is_applied_in_parts_with_its_commands_last(t: Fixture) -> None:
     start_with_users(t)
-    rows = 25_000
+    rows = 40_000
     t.cache.mset({f"user:{n}": "cached" for n in range(0, rows + 1, 100)})
     before = t.cluster_transactions()
     with t.db.transaction():

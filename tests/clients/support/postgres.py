@@ -36,7 +36,8 @@ def public_temporary_folder() -> pathlib.Path:
 class Postgres:
     """Trusts all users on loopback. Doesn't sync unless `settings` say so, which loses nothing when only the server crashes."""
 
-    def __init__(self, **settings: str) -> None:
+    def __init__(self, primary: "Postgres | None" = None, **settings: str) -> None:
+        """With `primary`, this is a standby of that server."""
         self.owner: dict[str, Any] = {}
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root
             nobody = pwd.getpwnam("nobody")
@@ -50,11 +51,17 @@ class Postgres:
         self.settings = defaults | place | settings
         try:
             self.hand_over(self.folder)
-            self.run(program("initdb"), "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", self.data)
+            if primary:
+                self.run(program("pg_basebackup"), "--no-sync", "--checkpoint=fast", "-R", "-d", primary.url(), "-D", self.data)
+            else:
+                self.initialize(self.data)
             self.start()
         except BaseException:
             self.close()
             raise
+
+    def initialize(self, data: pathlib.Path) -> None:
+        self.run(program("initdb"), "--no-sync", "--auth=trust", "--username=postgres", "--encoding=UTF8", "--locale=C", data)
 
     def hand_over(self, path: pathlib.Path) -> None:
         if self.owner:
@@ -99,6 +106,10 @@ class Postgres:
     def crash(self) -> None:
         """All processes exit at once, without saving pages or slots. Unlike SIGKILL, this leaves no orphans or shared memory behind."""
         self.stop(signal.SIGQUIT)
+
+    def promote(self) -> None:
+        with self.connect() as admin:
+            assert admin.execute("SELECT pg_promote()").fetchone() == (True,)
 
     def close(self) -> None:
         self.crash()

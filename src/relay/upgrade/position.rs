@@ -1,32 +1,8 @@
-//! Positions in the WAL, and whether a slot continues at the one that the cluster has stored.
-
-use std::fmt;
-use std::str::FromStr;
+//! The position that version 0.3 stores in the cluster, and whether a slot continues there.
 
 use crate::error::{Error, Result};
-
-/// An offset in the WAL.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Lsn(pub u64);
-
-impl fmt::Display for Lsn {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:X}/{:X}", self.0 >> 32, self.0 as u32)
-    }
-}
-
-impl FromStr for Lsn {
-    type Err = std::num::ParseIntError;
-
-    fn from_str(text: &str) -> std::result::Result<Lsn, Self::Err> {
-        let (high, low) = text.split_once('/').unwrap_or_default();
-        let half = |text| u32::from_str_radix(text, 16).map(u64::from);
-        Ok(Lsn(half(high)? << 32 | half(low)?))
-    }
-}
-
-/// PostgreSQL's clock: microseconds since 2000.
-pub(crate) type Timestamp = i64;
+use crate::postgres::connection::Connection;
+use crate::wal::{Lsn, Timestamp};
 
 /// What the cluster has applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,20 +11,8 @@ pub(crate) struct Position {
     pub timeline: u32,
     /// All commits whose records begin before this are applied, and no others.
     pub lsn: Lsn,
-    /// No applied commit is newer. This exposes a PostgreSQL that was reset to a copy of its disk, and has used the same LSNs again.
+    /// No applied commit is newer.
     pub time: Timestamp,
-    /// How many invalidations of the commit at `lsn` have gone ahead. Without it, a restore between two chunks would go unnoticed.
-    pub ahead: u64,
-}
-
-impl fmt::Display for Position {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{} {} {} {} {}",
-            self.system, self.timeline, self.lsn, self.time, self.ahead
-        )
-    }
 }
 
 impl Position {
@@ -59,40 +23,39 @@ impl Position {
             timeline: words.next()?.parse().ok()?,
             lsn: words.next()?.parse().ok()?,
             time: words.next()?.parse().ok()?,
-            ahead: words.next()?.parse().ok()?,
         })
-    }
-
-    pub(crate) fn progress(&self) -> (Lsn, u64) {
-        (self.lsn, self.ahead)
-    }
-
-    pub(crate) fn diverged(&self) -> Error {
-        Error::Gap(format!(
-            "the cluster has applied WAL up to {} of timeline {}, which is not in PostgreSQL's history: PostgreSQL was \
-             restored, or has failed over to a standby that was behind",
-            self.lsn, self.timeline
-        ))
     }
 }
 
 /// The WAL that a PostgreSQL server has.
 pub(crate) struct History {
     pub system: u64,
-    pub timeline: u32,
-    /// Where this timeline and its ancestors end.
+    /// Where its timeline and its ancestors end.
     pub ends: Vec<(u32, Lsn)>,
 }
 
 impl History {
-    pub(crate) fn at(&self, lsn: Lsn, time: Timestamp) -> Position {
-        Position {
-            system: self.system,
-            timeline: self.timeline,
-            lsn,
-            time,
-            ahead: 0,
+    /// Needs a connection for replication.
+    pub(crate) async fn read(postgres: &mut Connection) -> Result<History> {
+        let row = postgres.query("IDENTIFY_SYSTEM").await?;
+        let timeline = row.get(1)?;
+        let mut ends = vec![(timeline, row.get(2)?)];
+        if timeline > 1 {
+            let file = postgres.query(&format!("TIMELINE_HISTORY {timeline}")).await?;
+            // The other lines are empty or comments.
+            ends.extend(
+                String::from_utf8_lossy(&file.bytes(1))
+                    .lines()
+                    .filter_map(|line| {
+                        let mut words = line.split_whitespace();
+                        Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?))
+                    }),
+            );
         }
+        Ok(History {
+            system: row.get(0)?,
+            ends,
+        })
     }
 
     pub(crate) fn end_of(&self, timeline: u32) -> Option<Lsn> {
@@ -120,9 +83,13 @@ impl History {
             )));
         }
         if self.end_of(stored.timeline) < Some(stored.lsn) {
-            return Err(stored.diverged());
+            return Err(Error::Gap(format!(
+                "the cluster has applied WAL up to {} of timeline {}, which is not in PostgreSQL's history: PostgreSQL was \
+                 restored, or has failed over to a standby that was behind",
+                stored.lsn, stored.timeline
+            )));
         }
-        if confirmed > stored.lsn && !mutant!(GapIgnored) {
+        if confirmed > stored.lsn {
             return Err(Error::Gap(format!(
                 "there is a gap: the cluster has the commits up to {}, but the slot continues at {confirmed}. The cluster \
                  was restored, or something else has advanced the slot",
@@ -141,12 +108,11 @@ mod tests {
     fn a_position_must_lie_between_the_slot_and_the_end_of_its_timeline() {
         let history = History {
             system: 7,
-            timeline: 3,
             ends: vec![(1, Lsn(0x20)), (3, Lsn(1 << 32))],
         };
         let check = |text: &str| history.check(Lsn(0x10), Position::parse(text.as_bytes()));
         for good in ["7 1 0/10 5 0", "7 1 0/20 5 0", "7 3 1/0 5 0"] {
-            assert_eq!(check(good).expect(good).to_string(), good);
+            assert_eq!(check(good).ok(), Position::parse(good.as_bytes()));
         }
         for (bad, why) in [
             ("7 1 0/F 5 0", "gap"),

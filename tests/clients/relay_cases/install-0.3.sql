@@ -1,0 +1,241 @@
+-- The SQL side of the relay. `quorate relay install` runs this in one transaction, also over an earlier installation.
+
+CREATE SCHEMA IF NOT EXISTS quorate;
+
+-- The relays whose installation was completed.
+CREATE TABLE IF NOT EXISTS quorate.relays (name text PRIMARY KEY);
+
+-- Any role may call pg_logical_emit_message, so the relay accepts only messages with this prefix.
+CREATE TABLE IF NOT EXISTS quorate.secret (prefix text PRIMARY KEY);
+INSERT INTO quorate.secret SELECT 'quorate:' || gen_random_uuid() WHERE NOT EXISTS (SELECT FROM quorate.secret);
+
+-- pgoutput needs a publication, which must be older than the slot.
+DO $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_publication WHERE pubname = 'quorate') THEN
+        CREATE PUBLICATION quorate;
+    END IF;
+END $$;
+
+-- Writes a message for postgres/stream.rs: the kind (command, invalidation or receipt), the database, the number of words, and each word
+-- behind its length. It runs with the rights and the search path of the functions below.
+CREATE OR REPLACE FUNCTION quorate.send(kind bytea, database int, words bytea[]) RETURNS void
+LANGUAGE plpgsql AS $$
+DECLARE
+    secret_prefix text;
+BEGIN
+    IF database IS NULL OR database NOT BETWEEN 0 AND 16383 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'quorate: the database must be a number from 0 to 16383';
+    ELSIF array_ndims(words) IS DISTINCT FROM 1 THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'quorate: the command is empty or NULL. Pass its name and its arguments';
+    ELSIF array_position(words, NULL) IS NOT NULL THEN
+        RAISE null_value_not_allowed USING
+            MESSAGE = format('quorate: word %s of the command is NULL. Use coalesce() for a default', array_position(words, NULL));
+    END IF;
+    SELECT prefix INTO secret_prefix FROM quorate.secret;
+    IF NOT FOUND THEN
+        RAISE object_not_in_prerequisite_state USING
+            MESSAGE = 'quorate: the table quorate.secret is empty, as after loading a schema without its data. Run `quorate relay install`',
+            HINT = 'To discard commands in a test database without a relay, run: INSERT INTO quorate.secret VALUES (gen_random_uuid())';
+    END IF;
+    -- Behind its header of 20 bytes, the binary form of an array has each element behind its length.
+    PERFORM pg_logical_emit_message(true, secret_prefix,
+        kind || int4send(database) || int4send(cardinality(words)) || substr(array_send(words), 21));
+END $$;
+
+CREATE OR REPLACE FUNCTION quorate.emit_bytes(database int, VARIADIC command bytea[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM quorate.send('c'::bytea, database, command);
+END $$;
+
+CREATE OR REPLACE FUNCTION quorate.emit_to(database int, VARIADIC command text[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    PERFORM quorate.send('c'::bytea, database, ARRAY(SELECT convert_to(word, 'UTF8') FROM unnest(command) word));
+END $$;
+
+CREATE OR REPLACE FUNCTION quorate.emit(VARIADIC command text[]) RETURNS void
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    PERFORM quorate.emit_to(0, VARIADIC command);
+END $$;
+
+-- The name of a list that gets this transaction's outcome.
+CREATE OR REPLACE FUNCTION quorate.receipt(database int DEFAULT 0) RETURNS text
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    key text := '{quorate}:receipt:' || gen_random_uuid();
+BEGIN
+    PERFORM quorate.send('r'::bytea, database, ARRAY[convert_to(key, 'UTF8')]);
+    RETURN key;
+END $$;
+
+-- The trigger of all rules. Its arguments are the template, the database, and the results of parse_template.
+--
+-- It must run no code of the table's owner, which would get this function's rights. So it doesn't query the table, and prints values by
+-- format() instead of casts. The settings make a key independent of the writer's session.
+CREATE OR REPLACE FUNCTION quorate.on_change() RETURNS trigger
+LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp
+SET TimeZone = 'UTC' SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET bytea_output = 'hex' SET extra_float_digits = 1 AS $$
+DECLARE
+    key_sql CONSTANT text := 'CASE WHEN num_nulls($1%1$s) = 0 THEN convert_to(format($1%1$s), ''UTF8'') END';
+    column_name text;
+    old_columns text := '';
+    new_columns text := '';
+    old_key bytea;
+    new_key bytea;
+BEGIN
+    IF TG_OP = 'TRUNCATE' THEN
+        PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[convert_to(key, 'UTF8')])
+            FROM unnest(current_setting('quorate.truncated_keys')::text[]) key;
+        PERFORM set_config('quorate.truncated_keys', '', true);
+        RETURN NULL;
+    END IF;
+    -- This block writes nothing, so its subtransaction needs no id.
+    BEGIN
+        FOREACH column_name IN ARRAY TG_ARGV[3]::text[] LOOP
+            -- Raises if there is no such column, in which case (row).name would call a function of that name.
+            PERFORM has_column_privilege(TG_RELID, column_name, 'SELECT');
+            old_columns := old_columns || format(', ($2).%I', column_name);
+            new_columns := new_columns || format(', ($3).%I', column_name);
+        END LOOP;
+        EXECUTE format('SELECT %s, %s', format(key_sql, old_columns), format(key_sql, new_columns))
+            INTO old_key, new_key USING TG_ARGV[2], OLD, NEW;
+    EXCEPTION WHEN undefined_column THEN
+        RAISE undefined_column USING
+            MESSAGE = format('quorate: the rule %L of table %s is outdated: %s', TG_ARGV[0], TG_RELID::regclass, SQLERRM),
+            HINT = 'Remove it with quorate.stop_invalidating(), and add a new one with quorate.invalidate().';
+    END;
+    IF old_key IS NOT NULL THEN
+        PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[old_key]);
+    END IF;
+    IF new_key IS NOT NULL AND new_key IS DISTINCT FROM old_key THEN
+        PERFORM quorate.send('i'::bytea, TG_ARGV[1]::int, ARRAY[new_key]);
+    END IF;
+    RETURN NULL;
+END $$;
+
+-- Runs just before on_change at a TRUNCATE, with the same arguments, and leaves the table's keys for it. It has only the writer's rights,
+-- since planning a query can run code of the table's owner.
+CREATE OR REPLACE FUNCTION quorate.before_truncate() RETURNS trigger
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp SET row_security = off
+SET TimeZone = 'UTC' SET DateStyle = 'ISO' SET IntervalStyle = 'postgres' SET bytea_output = 'hex' SET extra_float_digits = 1 AS $$
+DECLARE
+    keys_max CONSTANT int := 5000000;
+    columns text := (SELECT string_agg(format(', %I', name), '') FROM unnest(TG_ARGV[3]::text[]) name);
+    keys text[];
+BEGIN
+    EXECUTE format('SELECT ARRAY(SELECT DISTINCT format($1%1$s) COLLATE "C" FROM %2$s "{row}" WHERE num_nulls($1%1$s) = 0 LIMIT $2)',
+        columns, TG_RELID::regclass) INTO keys USING TG_ARGV[2], keys_max + 1;
+    IF cardinality(keys) > keys_max THEN
+        RAISE program_limit_exceeded USING MESSAGE = format('there are more than %s', keys_max);
+    END IF;
+    PERFORM set_config('quorate.truncated_keys', keys::text, true);
+    RETURN NULL;
+EXCEPTION WHEN undefined_column OR insufficient_privilege OR program_limit_exceeded THEN
+    RAISE USING ERRCODE = SQLSTATE,
+        MESSAGE = format('quorate: TRUNCATE cannot read the keys of the rule %L of table %s: %s', TG_ARGV[0], TG_RELID::regclass, SQLERRM),
+        HINT = 'Use DELETE, or remove the rule with quorate.stop_invalidating().';
+END $$;
+
+-- Turns 'user:{id}' into the pattern 'user:%s' and the columns {id}.
+CREATE OR REPLACE FUNCTION quorate.parse_template("table" regclass, key_template text, OUT pattern text, OUT columns text[])
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    part text[];
+BEGIN
+    pattern := '';
+    columns := '{}';
+    FOR part IN SELECT regexp_matches(key_template, '([{][{]|[}][}]|[^{}])|[{]([^{}]+)[}]|.', 'g') LOOP
+        IF part[1] IS NOT NULL THEN
+            pattern := pattern || replace(left(part[1], 1), '%', '%%');
+        ELSIF part[2] IS NULL THEN
+            RAISE invalid_parameter_value USING
+                MESSAGE = format('quorate: the template %L has a stray brace. Write {column}, or {{ and }} for braces', key_template);
+        ELSIF EXISTS (SELECT FROM pg_attribute WHERE attrelid = "table" AND attname = part[2] AND attnum > 0 AND NOT attisdropped) THEN
+            pattern := pattern || '%s';
+            columns := columns || part[2];
+        ELSE
+            RAISE undefined_column USING
+                MESSAGE = format('quorate: table %s has no column %I. For a hash tag, write {{ and }}', "table", part[2]);
+        END IF;
+    END LOOP;
+END $$;
+
+-- A table with its partitions and the tables that inherit from it.
+CREATE OR REPLACE FUNCTION quorate.family("table" regclass) RETURNS SETOF oid
+LANGUAGE sql SET search_path = pg_catalog, pg_temp AS $$
+    WITH RECURSIVE tree(id) AS (SELECT "table"::oid UNION SELECT inhrelid FROM pg_inherits JOIN tree ON inhparent = id)
+    SELECT id FROM tree
+$$;
+
+-- Adds a rule. It runs with the caller's rights, so that nobody gets a trigger onto another's table.
+CREATE OR REPLACE FUNCTION quorate.invalidate("table" regclass, key_template text, database int DEFAULT 0) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    trigger_name text := format('quorate_%s_%s', left(encode(sha256(convert_to(key_template, 'UTF8')), 'hex'), 16), database);
+    parsed record;
+    member record;
+    arguments text;
+BEGIN
+    IF (key_template <> '' AND database BETWEEN 0 AND 16383) IS NOT TRUE
+        OR NOT EXISTS (SELECT FROM pg_class WHERE oid = "table" AND relkind IN ('r', 'p')) THEN
+        RAISE invalid_parameter_value USING MESSAGE = 'quorate: a rule needs a table, a key template, and a database from 0 to 16383';
+    END IF;
+    parsed := quorate.parse_template("table", key_template);
+    arguments := format('%L, %L, %L, %L', key_template, database, parsed.pattern, parsed.columns);
+    FOR member IN SELECT oid::regclass AS id, relispartition FROM pg_class WHERE oid IN (SELECT quorate.family("table")) LOOP
+        -- PostgreSQL copies row triggers to partitions, also to later ones, but not those for TRUNCATE.
+        IF member.id = "table" OR NOT member.relispartition THEN
+            EXECUTE format('CREATE OR REPLACE TRIGGER %I AFTER INSERT OR UPDATE OR DELETE ON %s
+                FOR EACH ROW EXECUTE FUNCTION quorate.on_change(%s)', trigger_name, member.id, arguments);
+        END IF;
+        -- Triggers fire in the order of their names.
+        EXECUTE format('CREATE OR REPLACE TRIGGER %1$I BEFORE TRUNCATE ON %3$s EXECUTE FUNCTION quorate.before_truncate(%4$s);
+            CREATE OR REPLACE TRIGGER %2$I BEFORE TRUNCATE ON %3$s EXECUTE FUNCTION quorate.on_change(%4$s)',
+            trigger_name || '_read', trigger_name || '_send', member.id, arguments);
+    END LOOP;
+END $$;
+
+-- The triggers are the only record of the rules, so these follow their tables through renames, drops and dumps.
+CREATE OR REPLACE VIEW quorate.rules AS
+SELECT tgrelid::regclass AS "table",
+    convert_from(substr(tgargs, 1, position('\x00'::bytea IN tgargs) - 1), getdatabaseencoding()) AS key_template,
+    substring(tgname FROM '\d+$')::int AS database
+FROM pg_trigger
+WHERE tgfoid = 'quorate.on_change'::regproc AND tgparentid = 0 AND tgtype & 1 = 1;
+
+-- Removes a rule, for all databases.
+CREATE OR REPLACE FUNCTION quorate.stop_invalidating("table" regclass, key_template text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    one record;
+BEGIN
+    FOR one IN SELECT tgname, tgrelid FROM pg_trigger
+        WHERE tgfoid IN ('quorate.on_change'::regproc, 'quorate.before_truncate'::regproc)
+            AND tgparentid = 0 AND tgrelid IN (SELECT quorate.family("table"))
+            AND position(convert_to(key_template, getdatabaseencoding()) || decode('00', 'hex') IN tgargs) = 1
+    LOOP
+        EXECUTE format('DROP TRIGGER %I ON %s', one.tgname, one.tgrelid::regclass);
+    END LOOP;
+    IF NOT FOUND THEN
+        RAISE undefined_object USING MESSAGE = format('quorate: table %s has no rule %L. See the view quorate.rules', "table", key_template);
+    END IF;
+END $$;
+
+-- Lets a role emit commands and add rules.
+CREATE OR REPLACE FUNCTION quorate.allow(role_name text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM pg_roles WHERE rolname = role_name) THEN
+        RAISE 'role "%" does not exist. Create it, or correct --allow', role_name;
+    END IF;
+    EXECUTE format('GRANT USAGE ON SCHEMA quorate TO %1$I; GRANT SELECT ON quorate.rules TO %1$I;
+        GRANT EXECUTE ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
+            quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
+END $$;
+
+REVOKE ALL ON quorate.secret, quorate.relays FROM PUBLIC;
+REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
+    quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow FROM PUBLIC;
