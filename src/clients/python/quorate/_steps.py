@@ -1,0 +1,81 @@
+"""Does the I/O for code that threads and asyncio share. That code yields steps, and gets their results or exceptions."""
+
+import asyncio
+import concurrent.futures
+import time
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import Any, TypeAlias, TypeVar
+
+import redis.asyncio
+from redis.client import NEVER_DECODE
+
+RAW_REPLY: dict[str, Any] = {NEVER_DECODE: True, "get": True}
+
+T = TypeVar("T")
+
+
+@dataclass
+class Wait:
+    seconds: float
+    future: Any = None  # ends the wait early
+
+
+Command: TypeAlias = tuple[bytes | str | int, ...]
+Step: TypeAlias = Command | list[Command] | Wait | Callable[[], Any]  # a list is sent as a pipeline
+Steps: TypeAlias = Generator[Step, Any, T]
+
+
+def _queued(client: Any, commands: list[Command]) -> Any:
+    pipeline = client.pipeline(transaction=False)
+    for command in commands:
+        pipeline.execute_command(*command, **RAW_REPLY)
+    return pipeline
+
+
+def perform(client: redis.Redis, step: Step) -> Any:
+    if isinstance(step, tuple):
+        return client.execute_command(*step, **RAW_REPLY)
+    if isinstance(step, list):
+        return _queued(client, step).execute()
+    if isinstance(step, Wait):
+        return concurrent.futures.wait([step.future], step.seconds) if step.future else time.sleep(step.seconds)
+    return step()
+
+
+async def perform_async(client: redis.asyncio.Redis, step: Step) -> Any:
+    if isinstance(step, tuple):
+        return await client.execute_command(*step, **RAW_REPLY)
+    if isinstance(step, list):
+        return await _queued(client, step).execute()
+    if isinstance(step, Wait):
+        return await (asyncio.wait([step.future], timeout=step.seconds) if step.future else asyncio.sleep(step.seconds))
+    return await step()
+
+
+def run(client: redis.Redis, steps: Steps[Any]) -> Any:
+    resume: Callable[[Any], Step] = steps.send
+    result: object = None
+    while True:
+        try:
+            step = resume(result)
+        except StopIteration as done:
+            return done.value
+        try:
+            resume, result = steps.send, perform(client, step)
+        except BaseException as error:  # noqa: BLE001, since the steps raise it again when they have cleaned up
+            resume, result = steps.throw, error
+
+
+async def run_async(client: redis.asyncio.Redis, steps: Steps[Any]) -> Any:
+    resume: Callable[[Any], Step] = steps.send
+    result: object = None
+    while True:
+        try:
+            step = resume(result)
+        except StopIteration as done:
+            return done.value
+        try:
+            resume, result = steps.send, await perform_async(client, step)
+        except BaseException as error:  # noqa: BLE001, as above
+            resume, result = steps.throw, error
