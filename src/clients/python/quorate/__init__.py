@@ -2,8 +2,9 @@
 
 from . import asyncio
 from ._blocking import ConnectionPool, Redis
-from ._errors import UnknownOutcomeError
+from ._emitter import Emitter
+from ._errors import NotEmittableError, UnknownOutcomeError
 from ._load import get_or_load
 from ._transaction import run_transaction
 
-__all__ = ["ConnectionPool", "Redis", "UnknownOutcomeError", "asyncio", "get_or_load", "run_transaction"]
+__all__ = ["ConnectionPool", "Emitter", "NotEmittableError", "Redis", "UnknownOutcomeError", "asyncio", "get_or_load", "run_transaction"]

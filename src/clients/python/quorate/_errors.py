@@ -16,3 +16,7 @@ class UnknownOutcomeError(redis.RedisError):
 
 class EndedError(redis.ConnectionError):
     """The connection has ended, and the current request hasn't run. This is the only error that redis-py may retry."""
+
+
+class NotEmittableError(redis.RedisError):
+    """The command or job can't be part of a SQL transaction. Nothing was sent to PostgreSQL, so the transaction can go on."""

@@ -12,6 +12,7 @@ from redis.asyncio.retry import Retry
 
 from ._call import CALL, Call
 from ._cluster import DEADLINE_SECONDS, Cluster
+from ._emitter import AsyncEmitter as Emitter
 from ._errors import UnknownOutcomeError
 from ._load import get_or_load_async as get_or_load
 from ._options import fixed_options, patience, read_timeout, refuse_unwatch
@@ -21,7 +22,7 @@ from ._stream import Stream
 from ._transaction import run_transaction_async as run_transaction
 from ._url import for_redis_py
 
-__all__ = ["ConnectionPool", "Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
+__all__ = ["ConnectionPool", "Emitter", "Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
 
 _timeout: Any = vars(redis.asyncio.connection)["async_timeout"]  # `asyncio.timeout`, or its backport for Python 3.10
 _LOCK_GRACE_SECONDS = 0.02  # lets a connection report its own timeout, which has the cause
