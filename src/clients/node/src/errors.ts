@@ -12,3 +12,8 @@ export class UnknownOutcomeError extends Error {
     super(reason ? `the outcome is unknown; ask TXN STATUS ${id} before you repeat a write. Last failure: ${reason}` : CLOSED);
   }
 }
+
+/** The command or job can't be part of a SQL transaction. Nothing was sent to PostgreSQL, so the transaction can go on. */
+export class NotEmittableError extends Error {
+  override readonly name = "NotEmittableError";
+}

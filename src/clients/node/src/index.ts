@@ -10,6 +10,8 @@ import { ReadTimeouts } from "./timeouts";
 import { type TransactionOptions, transact } from "./transaction";
 import { parseUrl } from "./url";
 
+export { Emitter, type EmitterOptions, type SqlClient } from "./emitter";
+export { NotEmittableError } from "./errors";
 export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
 export { type TransactionOptions, UnknownOutcomeError };
 
