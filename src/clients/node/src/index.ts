@@ -10,6 +10,7 @@ import { ReadTimeouts } from "./timeouts";
 import { type TransactionOptions, transact } from "./transaction";
 import { parseUrl } from "./url";
 
+export { addJob, type BullQueue } from "./bullmq";
 export { Emitter, type EmitterOptions, type SqlClient } from "./emitter";
 export { NotEmittableError } from "./errors";
 export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
