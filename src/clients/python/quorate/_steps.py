@@ -10,8 +10,6 @@ from typing import Any, TypeAlias, TypeVar
 import redis.asyncio
 from redis.client import NEVER_DECODE
 
-RAW_REPLY: dict[str, Any] = {NEVER_DECODE: True, "get": True}
-
 T = TypeVar("T")
 
 
@@ -26,16 +24,21 @@ Step: TypeAlias = Command | list[Command] | Wait | Callable[[], Any]  # a list i
 Steps: TypeAlias = Generator[Step, Any, T]
 
 
+def _send(target: Any, command: Command) -> Any:
+    """Asks for the reply as bytes. Without `get`, redis-py would turn that of SET into a bool."""
+    return target.execute_command(*command, **{NEVER_DECODE: True}, **({"get": True} if command[0] == "SET" else {}))
+
+
 def _queued(client: Any, commands: list[Command]) -> Any:
     pipeline = client.pipeline(transaction=False)
     for command in commands:
-        pipeline.execute_command(*command, **RAW_REPLY)
+        _send(pipeline, command)
     return pipeline
 
 
 def perform(client: redis.Redis, step: Step) -> Any:
     if isinstance(step, tuple):
-        return client.execute_command(*step, **RAW_REPLY)
+        return _send(client, step)
     if isinstance(step, list):
         return _queued(client, step).execute()
     if isinstance(step, Wait):
@@ -45,7 +48,7 @@ def perform(client: redis.Redis, step: Step) -> Any:
 
 async def perform_async(client: redis.asyncio.Redis, step: Step) -> Any:
     if isinstance(step, tuple):
-        return await client.execute_command(*step, **RAW_REPLY)
+        return await _send(client, step)
     if isinstance(step, list):
         return await _queued(client, step).execute()
     if isinstance(step, Wait):
