@@ -68,7 +68,7 @@
 //! | entries of streams, each for one consumer of a group | [`Client::consumer`] |
 //! | every committed change, transaction by transaction | [`Client::feed_create`], and `Client::feed` with the feature `json` |
 //! | a command without a method | [`Client::call`], [`Client::command`] |
-//! | a cached value that one reader loads if it is missing | [`Client::get_or_load`] |
+//! | a cached value that one reader loads if it is missing | [`Client::get_or_load`], [`Client::get_or_load_tagged`] |
 //! | reads from the program's own memory | [`Client::with_cache`] |
 //! | programs without tokio | [`blocking`] |
 //!
@@ -214,6 +214,7 @@ struct Inner {
     numbers: Mutex<Numbers>,
     /// Held by transactions that conflicts have stopped several times.
     turn: Turn,
+    flights: load::Flights,
     options: Options,
 }
 
@@ -297,6 +298,7 @@ impl Client {
             idle: Mutex::new(Vec::new()),
             numbers: Mutex::new(Numbers::default()),
             turn: Turn::default(),
+            flights: load::Flights::default(),
             options,
         };
         Client {

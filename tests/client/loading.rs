@@ -1,5 +1,9 @@
 //! `get_or_load`. Like `tests/clients/support/loading.py`, this spells out the marker, so all languages must agree on it.
 
+mod race;
+mod sharing;
+mod tags;
+
 use std::future::ready;
 use std::time::Duration;
 
@@ -51,6 +55,10 @@ struct Slow {
 
 impl Slow {
     async fn start(client: &Client, lease: Duration) -> Slow {
+        Slow::tagged(client, &[], lease).await
+    }
+
+    async fn tagged(client: &Client, tags: &'static [&str], lease: Duration) -> Slow {
         let ((begin, begun), (row, loaded)) = (oneshot::channel(), oneshot::channel());
         let load = || {
             begin.send(()).expect("the test waits");
@@ -58,7 +66,7 @@ impl Slow {
         };
         let client = client.clone();
         let task = tokio::spawn(async move {
-            let got = client.get_or_load("key", LONG, lease, load).await;
+            let got = client.get_or_load_tagged("key", tags, LONG, lease, load).await;
             got.expect("reads").expect("loads")
         });
         begun.await.expect("it loads");
@@ -68,6 +76,11 @@ impl Slow {
     async fn finish(self, row: &'static str) {
         self.row.send(Some(row)).expect("the loader waits");
         assert_eq!(self.task.await.expect("it ends"), Some(row.into()));
+    }
+
+    async fn find_nothing(self) {
+        self.row.send(None).expect("the loader waits");
+        assert_eq!(self.task.await.expect("it ends"), None);
     }
 }
 
@@ -152,30 +165,38 @@ fn waiting_is_bounded_in_time_and_in_leases() {
     });
 }
 
+async fn fill_memory(client: &Client) {
+    let fill = [
+        "CONFIG",
+        "SET",
+        "maxmemory-policy",
+        "noeviction",
+        "maxmemory",
+        "1",
+    ];
+    client.set("ballast", "x").await.expect("writes");
+    client.command(&fill, false).await.expect("sets the limit");
+    until(
+        "it is full",
+        async || client.set("ballast", "x").await,
+        Result::is_err,
+    )
+    .await
+    .expect_err("it is full");
+}
+
 #[test]
 fn full_memory_only_prevents_caching() {
     with_client(async |client| {
         let slow = Slow::start(&client, LONG).await;
-        let fill = [
-            "CONFIG",
-            "SET",
-            "maxmemory-policy",
-            "noeviction",
-            "maxmemory",
-            "1",
-        ];
-        client.set("ballast", "x").await.expect("writes");
-        client.command(&fill, false).await.expect("sets the limit");
-        until(
-            "it is full",
-            async || client.set("ballast", "x").await,
-            Result::is_err,
-        )
-        .await
-        .expect_err("it is full");
+        fill_memory(&client).await;
         slow.finish("at the store").await;
         assert_eq!(stored(&client).await, None);
         Slow::start(&client, LONG).await.finish("at the lease").await;
+        Slow::tagged(&client, &["tag"], LONG)
+            .await
+            .finish("at the tag")
+            .await;
         assert_eq!(stored(&client).await, None);
     });
 }
@@ -194,7 +215,11 @@ fn bad_times_are_refused() {
 fn only_errors_absent_rows_and_markers_are_not_cached() {
     let cluster = in_process::start(1, 1);
     let client = blocking::Client::connect(&cluster.addrs()).expect("connects");
-    for loaded in [Err("no database"), Ok(None), Ok(Some(Bytes::from(PREFIX)))] {
+    assert_eq!(
+        client.get_or_load("key", LONG, LONG, || Ok::<_, ()>(None::<Bytes>)),
+        Ok(Ok(None))
+    );
+    for loaded in [Err("no database"), Ok(Some(Bytes::from(PREFIX)))] {
         assert_eq!(
             client.get_or_load("key", LONG, LONG, || loaded.clone()),
             Ok(loaded)
