@@ -32,3 +32,47 @@ test("the ttl is required", async (t) => {
     await assert.rejects(getOrLoad(client, "key", assert.fail, bad), /ttlMs of getOrLoad/);
   }
 });
+
+test("tags get the client's prefix, and may be binary", async (t) => {
+  const [client, tag] = [connect(t), Buffer.from([0, 255])];
+  for (const row of ["old", "new"]) {
+    assert.equal(await getOrLoad(client, "key", () => row, { ...options, tags: [tag] }), row);
+    assert.equal(await getOrLoad(client, "key", assert.fail, { ...options, tags: [tag] }), row);
+    assert.equal(await client.del(tag), 1);
+  }
+});
+
+test("callers that share a load get buffers of their own", async (t) => {
+  const client = connect(t);
+  const spoil = async () => (await getOrLoadBuffer(client, "key", () => "row", options)).reverse().toString();
+  assert.deepEqual(await Promise.all([spoil(), spoil(), spoil()]), ["wor", "wor", "wor"]);
+});
+
+test("another caller loads if the first fails", async (t) => {
+  const client = connect(t);
+  const loaders = [() => Promise.reject(new Error("no database")), () => "row", assert.fail];
+  const results = await Promise.allSettled(loaders.map((load) => getOrLoad(client, "key", load, options)));
+  assert.deepEqual([results[0].reason.message, results[1].value, results[2].value], ["no database", "row", "row"]);
+});
+
+test("clients and databases share nothing", async (t) => {
+  const [client, other] = [connect(t), connect(t)];
+  await Promise.all([client.ping(), other.ping()]);
+  assert.deepEqual(await Promise.all([client, other].map((its, at) => getOrLoad(its, "key", () => `${at}`, options))), ["0", "1"]);
+  const copy = client.duplicate({ db: 1 });
+  t.after(() => copy.disconnect());
+  await copy.ping();
+  assert.deepEqual(await Promise.all([client, copy].map((its, at) => getOrLoad(its, "new", () => `${at}`, options))), ["0", "1"]);
+});
+
+test("a loader may ask for its own key", async (t) => {
+  const [client, short] = [connect(t), { ...options, leaseMs: 50 }];
+  assert.equal(await getOrLoad(client, "key", () => getOrLoad(client, "key", () => "inner", short), short), "inner");
+});
+
+test("tags must be an array of names", async (t) => {
+  const client = connect(t);
+  for (const tags of ["tag", [7], [null], new Set(["tag"])]) {
+    await assert.rejects(getOrLoad(client, "key", assert.fail, { ...options, tags }), /tags of getOrLoad/);
+  }
+});
