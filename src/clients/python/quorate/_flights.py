@@ -22,10 +22,11 @@ class Load(NamedTuple):
 
 
 class Flight:
-    def __init__(self, name: Hashable, leader: object, outcome: Any) -> None:
+    def __init__(self, name: Hashable, leader: object, outcome: Any, seconds: float) -> None:
         self.name, self.leader = name, leader
         self.outcome = outcome  # a future of threads or of asyncio: the answer, or None if the leader has failed
         self.load: Load | None = None
+        self.load_by = time.monotonic() + seconds  # a leader that has not begun to load by then is stuck
 
     def has_lease(self, marker: bytes | None) -> bool:
         """Whether a marker that was read from the key proves that nothing had invalidated the load by then."""
@@ -34,7 +35,7 @@ class Flight:
 
     def is_worth_waiting(self, began: int, marker: bytes | None) -> bool:
         if (load := self.load) is None:
-            return True
+            return time.monotonic() < self.load_by
         is_revoked = load.marker is not None and load.began < began and not self.has_lease(marker)
         return not is_revoked and time.monotonic() < load.overdue_at
 

@@ -93,10 +93,11 @@ class Reader:
     def _new_flight(self) -> Flight:
         """Clients share it only if they share their connections, and so the cluster, the database and the user."""
         name = (id(self._client.connection or self._client.connection_pool), self._key, self._tags, self._lease)
+        seconds = (LEASES_MAX + 1) * self._lease / 1000
         if isinstance(self._client, redis.asyncio.Redis):
             loop = asyncio.get_running_loop()
-            return Flight((name, loop), asyncio.current_task(), loop.create_future())
-        return Flight(name, threading.get_ident(), concurrent.futures.Future())
+            return Flight((name, loop), asyncio.current_task(), loop.create_future(), seconds)
+        return Flight(name, threading.get_ident(), concurrent.futures.Future(), seconds)
 
     def _read(self) -> Steps[bytes | None]:
         """In lower case, the commands bypass redis-py's client-side cache, which hears of invalidations late."""
