@@ -22,7 +22,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from support import giving_up, loading, transactions
+from support import giving_up, loading, loading_together, loading_with_tags, transactions
 from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
@@ -437,7 +437,8 @@ CASES = {
 
 
 def cases_of(library, only):
-    cases = CASES | {f"get_or_load_{case.__name__}": case for case in loading.CASES.get(library, [])}
+    loads = [*loading.CASES[library], *loading_with_tags.CASES, *loading_together.CASES] if library in loading.CASES else []
+    cases = CASES | {f"get_or_load_{case.__name__}": case for case in loads}
     cases |= {f"run_transaction_{case.__name__}": case for case in transactions.CASES[library]}
     left_out = [a_url_names_several_nodes, *giving_up.OF_LIBRARIES] if library == "proxy" else []
     return [(name, case) for name, case in cases.items() if only in f"{library}: {name}" and case not in left_out]
@@ -485,7 +486,12 @@ def run_all(programs, folder, only):
             return [passes(f"{app.name}: {name}", partial(run_case, app, case)) for name, case in cases[app]]
 
         results = [result for part in threads.map(run_cases, apps) for result in part]
-        for case in (transactions.run_transaction_survives_a_killed_node, scripts_survive_a_restart_of_all_nodes, all_survive_a_killed_node):
+        for case in (
+            *loading_together.OF_ALL,
+            transactions.run_transaction_survives_a_killed_node,
+            scripts_survive_a_restart_of_all_nodes,
+            all_survive_a_killed_node,
+        ):
             if only in case.__name__:
                 results.append(passes(case.__name__, partial(case, apps)))
         assert results, f"no case has {only!r} in its name"

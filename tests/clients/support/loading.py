@@ -14,6 +14,7 @@ from support.wait import wait_until
 PREFIX = "\0quorate-lease:"
 GRACE_MS = 600_000
 LONG_MS = 300_000  # outlasts any case
+FILL = ["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "1"]
 
 
 def begin(app, **options):
@@ -21,8 +22,8 @@ def begin(app, **options):
     return uuid.uuid4().hex
 
 
-def start(driver, key, value, **fields):
-    driver.send("load", **{"key": key, "value": value, "commands": [], "workers": 1, "ttl_ms": LONG_MS, "lease_ms": LONG_MS, **fields})
+def start(driver, key, value, op="load", **fields):
+    driver.send(op, **{"key": key, "tags": [], "value": value, "commands": [], "workers": 1, "ttl_ms": LONG_MS, "lease_ms": LONG_MS, **fields})
 
 
 def load(app, key, value, **fields):
@@ -94,7 +95,8 @@ def a_failed_loader_releases_the_lease(app):
 
 def only_absent_rows_and_markers_are_not_cached(app):
     key = begin(app)
-    for value, stored in ((None, None), (PREFIX + "x", None), ("", "")):
+    equal(load(app, key, None), [None])
+    for value, stored in ((PREFIX + "x", None), ("", "")):
         equal([load(app, key, value), app.direct("GET", key)], [[value], stored])
     equal(load(app, key, "other"), [""])
 
@@ -128,14 +130,18 @@ def bad_times_are_refused(app):
     equal(app.net.answered(key), [])
 
 
-def full_memory_only_prevents_caching(app):
-    with contextlib.closing(Cluster(app.cluster.folder / uuid.uuid4().hex, 1)) as full:
-        full.wait_ready()
-        key = begin(app, net=app.network(full), password=None)
-        fill = ["CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", "1"]
-        for commands in ([fill], []):  # at the store, then at the lease
-            equal([load(app, key, "row", commands=commands), full.call("GET", key)], [["row"], None])
+@contextlib.contextmanager
+def own_cluster(app):
+    with contextlib.closing(Cluster(app.cluster.folder / uuid.uuid4().hex, 1)) as cluster:
+        cluster.wait_ready()
+        yield cluster, begin(app, net=app.network(cluster), password=None)
         app.close()
+
+
+def full_memory_only_prevents_caching(app):
+    with own_cluster(app) as (full, key):
+        for commands, tags in (([FILL], []), ([], []), ([], ["tag"])):  # at the store, the lease and the tag
+            equal([load(app, key, "row", commands=commands, tags=tags), full.call("GET", key)], [["row"], None])
 
 
 def javascript_has_buffers_and_prefixes(app):

@@ -2,11 +2,13 @@
 import { on } from "node:events";
 import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
+import { setTimeout as sleep } from "node:timers/promises";
 import { type ChainableCommander, Redis, ReplyError } from "ioredis";
 import { getOrLoad, Quorate, runTransaction, UnknownOutcomeError } from "quorate-ioredis";
 
 /** With its default of 20, ioredis 6 tries wrong addresses for longer than the suite waits. */
 const RETRIES = 5;
+const RACE_LOAD_MS = 20;
 
 interface Config {
   nodes: string[];
@@ -39,6 +41,8 @@ interface Request {
   value: string | null;
   ttl_ms: number;
   lease_ms: number;
+  leases_ms: number[];
+  tags: string[];
   rounds: number;
   tries: number;
   swallow: boolean;
@@ -89,6 +93,7 @@ class Driver {
   #messages?: AsyncIterator<string[]>;
   #scripts: string[] = [];
   #workers: Promise<void>[] = [];
+  #held: { gate: { calls: number; open: () => void }; results: Promise<unknown> }[] = [];
   #isRunning = false;
   #counts = { acknowledged: 0, errors: 0, wrong: 0, first_error: null as string | null };
 
@@ -153,12 +158,56 @@ class Driver {
     return multi ? (await run(result, []))?.[0] : result;
   }
 
-  load({ key, value, commands, workers, ttl_ms: ttlMs, lease_ms: leaseMs }: Request) {
+  load({ key, tags, value, commands, workers, ttl_ms: ttlMs, lease_ms: leaseMs }: Request, pause?: () => Promise<void>) {
     const loader = async () => {
       for (const [name, ...args] of commands) await this.#client.call(name, ...args);
+      await pause?.();
       return value;
     };
-    return Promise.all(Array.from({ length: workers }, () => getOrLoad(this.#client, key, loader, { ttlMs, leaseMs })));
+    return Promise.all(Array.from({ length: workers }, () => getOrLoad(this.#client, key, loader, { ttlMs, leaseMs, tags })));
+  }
+
+  begin_load(request: Request) {
+    const gate = { calls: 0, open: () => {} };
+    const opened = new Promise<void>((resolve) => {
+      gate.open = resolve;
+    });
+    const results = this.load(request, () => {
+      gate.calls++;
+      return opened;
+    });
+    this.#held.push({ gate, results });
+    return "OK";
+  }
+
+  loads() {
+    return this.#held.map(({ gate }) => gate.calls);
+  }
+
+  end_load() {
+    const oldest = this.#held.shift();
+    oldest?.gate.open();
+    return oldest?.results;
+  }
+
+  async race({ key, tags, leases_ms }: Request) {
+    const results: unknown[] = [];
+    const worker = async (leaseMs: number) => {
+      while (!(await this.#client.exists(`${key}:stop`))) {
+        let loads = 0;
+        const loader = async () => {
+          loads++;
+          const row = await this.#client.get(`${key}:row`);
+          await sleep(Math.random() * RACE_LOAD_MS);
+          return Number(row) % 4 ? row : null;
+        };
+        const floor = await this.#client.get(`${key}:floor`);
+        const got = await getOrLoad(this.#client, key, loader, { ttlMs: 300_000, leaseMs, tags });
+        results.push([floor, got, await this.#client.get(`${key}:row`), loads]);
+      }
+    };
+    await Promise.all(leases_ms.map(worker));
+    return results;
   }
 
   async transaction(request: Request) {

@@ -12,6 +12,8 @@ from typing import Any
 import quorate
 import redis.asyncio
 
+RACE_LOAD_SECONDS = 0.02
+
 
 def connect(config: dict[str, Any], resumable: Any, plain: Any) -> Any:
     options = {"username": config.get("user"), "password": config.get("password"), "db": config.get("db", 0)}

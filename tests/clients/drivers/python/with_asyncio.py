@@ -2,12 +2,13 @@
 
 import asyncio
 import json
+import random
 import sys
 from typing import Any
 
 import quorate.asyncio
 import redis.asyncio
-from common import Plan, Tally, answer, connect, total
+from common import RACE_LOAD_SECONDS, Plan, Tally, answer, connect, total
 
 
 class Driver:
@@ -19,6 +20,7 @@ class Driver:
         self.workers: list[asyncio.Task[None]] = []
         self.tallies: list[Tally] = []
         self.latest: Any = None
+        self.held: list[tuple[list[None], asyncio.Event, asyncio.Task[object]]] = []
         self.begun: list[asyncio.Task[object]] = []
         self.is_open, self.is_counting = True, False
 
@@ -54,13 +56,56 @@ class Driver:
             self.scripts[source] = self.client.register_script(source)
         return await self.scripts[source](keys, args)
 
-    async def load(self, key: str, value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float) -> object:
+    async def load(
+        self, key: str, tags: list[str], value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float, pause: Any = None
+    ) -> object:
         async def loader() -> str | None:
             for command in commands:
                 await self.call(command)
+            if pause:
+                await pause()
             return value
 
-        return await asyncio.gather(*(quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000) for _ in range(workers)))
+        calls = (quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000, tags=tags) for _ in range(workers))
+        return await asyncio.gather(*calls)
+
+    async def begin_load(self, **fields: Any) -> str:
+        async def pause() -> None:
+            calls.append(None)
+            await gate.wait()
+
+        calls: list[None] = []
+        gate = asyncio.Event()
+        self.held.append((calls, gate, asyncio.create_task(self.load(pause=pause, **fields))))
+        return "OK"
+
+    async def loads(self) -> object:
+        return [len(calls) for calls, _, _ in self.held]
+
+    async def end_load(self) -> object:
+        _, gate, results = self.held.pop(0)
+        gate.set()
+        return await results
+
+    async def race(self, key: str, tags: list[str], leases_ms: list[float]) -> object:
+        async def call(lease_ms: float) -> list[object]:
+            async def loader() -> str | None:
+                rows.append(await self.client.get(f"{key}:row"))
+                await asyncio.sleep(random.uniform(0, RACE_LOAD_SECONDS))
+                return rows[0] if int(rows[0]) % 4 else None
+
+            rows: list[str] = []
+            floor = await self.client.get(f"{key}:floor")
+            got = await quorate.asyncio.get_or_load(self.client, key, loader, ttl=300, lease=lease_ms / 1000, tags=tags)
+            return [floor, got, await self.client.get(f"{key}:row"), len(rows)]
+
+        async def worker(lease_ms: float) -> None:
+            while not await self.client.exists(f"{key}:stop"):
+                results.append(await call(lease_ms))
+
+        results: list[object] = []
+        await asyncio.gather(*map(worker, leases_ms))
+        return results
 
     async def transaction(self, workers: int, rounds: int, **fields: Any) -> object:
         async def worker() -> list[object]:

@@ -3,15 +3,17 @@
 import contextlib
 import json
 import queue
+import random
 import sys
 import threading
+import time
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
 import quorate
 import redis
-from common import Plan, Tally, answer, connect, total
+from common import RACE_LOAD_SECONDS, Plan, Tally, answer, connect, total
 
 
 def spawn(work: Callable[[Any], None], argument: object) -> threading.Thread:
@@ -29,6 +31,7 @@ class Driver:
         self.tallies: list[Tally] = []
         self.latest: Any = None
         self.begun: list[tuple[Any, threading.Thread]] = []
+        self.held: list[tuple[list[None], threading.Event, Future[object]]] = []
         self.is_open, self.is_counting = True, False
 
     def close(self) -> None:
@@ -61,19 +64,66 @@ class Driver:
             self.scripts[source] = self.client.register_script(source)
         return self.scripts[source](keys, args)
 
-    def load(self, key: str, value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float) -> object:
+    def load(
+        self,
+        key: str,
+        tags: list[str],
+        value: str | None,
+        commands: list[list[str]],
+        workers: int,
+        ttl_ms: float,
+        lease_ms: float,
+        pause: Callable[[], object] = bool,
+    ) -> object:
         def loader() -> str | None:
             for command in commands:
                 self.call(command)
+            pause()
             return value
 
         def read(_: int) -> object:
             together.wait()
-            return quorate.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000)
+            return quorate.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000, tags=tags)
 
         together = threading.Barrier(workers)
         with ThreadPoolExecutor(workers) as threads:
             return list(threads.map(read, range(workers)))
+
+    def begin_load(self, **fields: Any) -> str:
+        def pause() -> None:
+            calls.append(None)
+            gate.wait()
+
+        calls: list[None] = []
+        gate = threading.Event()
+        self.held.append((calls, gate, ThreadPoolExecutor(1).submit(self.load, pause=pause, **fields)))
+        return "OK"
+
+    def loads(self) -> object:
+        return [len(calls) for calls, _, _ in self.held]
+
+    def end_load(self) -> object:
+        _, gate, results = self.held.pop(0)
+        gate.set()
+        return results.result()
+
+    def race(self, key: str, tags: list[str], leases_ms: list[float]) -> object:
+        def call(lease_ms: float) -> list[object]:
+            def loader() -> str | None:
+                rows.append(self.client.get(f"{key}:row"))
+                time.sleep(random.uniform(0, RACE_LOAD_SECONDS))
+                return rows[0] if int(rows[0]) % 4 else None
+
+            rows: list[str] = []
+            floor = self.client.get(f"{key}:floor")
+            got = quorate.get_or_load(self.client, key, loader, ttl=300, lease=lease_ms / 1000, tags=tags)
+            return [floor, got, self.client.get(f"{key}:row"), len(rows)]
+
+        def worker(lease_ms: float) -> list[object]:
+            return [call(lease_ms) for _ in iter(lambda: self.client.exists(f"{key}:stop"), 1)]
+
+        with ThreadPoolExecutor(len(leases_ms)) as threads:
+            return [result for results in threads.map(worker, leases_ms) for result in results]
 
     def transaction(self, workers: int, rounds: int, **fields: Any) -> object:
         with ThreadPoolExecutor(workers) as threads:
