@@ -14,11 +14,14 @@ import threading
 import unittest
 import uuid
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import quorate
 import redis
 from quorate._flights import FLIGHTS
 
+from cluster_port import cluster_ports, with_cluster_ports
+from support.nodes import Nodes
 from support.two_ports import Cluster
 from support.wait import wait_until
 
@@ -135,6 +138,33 @@ class Loading(unittest.TestCase):
     def test_tags_must_be_a_list_of_names(self):
         for tags in ("tag", b"tag", 7, None, [7], [None], [["tag"]]):
             self.assertRaisesRegex(TypeError, "list of key names", self.get, self.fail, tags=tags)
+
+
+class ClusterMode(unittest.TestCase):
+    """These clients have no pool of their own, and send a command only if its keys are in one slot."""
+
+    @classmethod
+    def setUpClass(cls):
+        nodes = Nodes(pathlib.Path(cls.enterClassContext(tempfile.TemporaryDirectory())), with_cluster_ports)
+        cls.addClassCleanup(nodes.stop)
+        cls.port = cluster_ports(nodes)[0]
+
+    def test_threads_load_and_invalidate(self):
+        client = self.enterContext(redis.RedisCluster("127.0.0.1", self.port))
+        for key, tags in (("plain", []), ("{shop}page", ["{shop}x", "{shop}y"])):
+            for row, wanted in ((None, None), ("old", b"old"), ("other", b"old")):
+                self.assertEqual(quorate.get_or_load(client, key, lambda row=row: row, ttl=LONG, tags=tags), wanted)
+            client.delete([key, *tags][-1])
+            self.assertEqual(quorate.get_or_load(client, key, lambda: "new", ttl=LONG, tags=tags), b"new")
+
+    def test_tasks_share_a_load(self):
+        async def run(key, tags):
+            async with redis.asyncio.RedisCluster("127.0.0.1", self.port) as client:
+                load = partial(client.incr, f"{key}:loads")
+                return await asyncio.gather(*(quorate.asyncio.get_or_load(client, key, load, ttl=LONG, tags=tags) for _ in range(8)))
+
+        for key, tags in (("async", []), ("{async}page", ["{async}x", "{async}y"])):
+            self.assertEqual(asyncio.run(run(key, tags)), [b"1"] * 8)
 
 
 if __name__ == "__main__":

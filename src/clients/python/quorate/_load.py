@@ -56,8 +56,8 @@ def keep_tags(tags: Sequence[bytes], ms: int) -> Steps[None]:
 class Reader:
     """One call, without I/O. Without `ttl_ms`, the value doesn't expire, which is not for tagged ones."""
 
-    def __init__(self, client: Any, key: bytes | str, tags: Tags, ttl_ms: int | None, lease_ms: int) -> None:
-        self._client, self._encoder = client, client.get_encoder()
+    def __init__(self, client: Any, key: bytes | str, tags: Tags, ttl_ms: int | None, lease_ms: int, is_async: bool = False) -> None:
+        self._client, self._encoder, self._is_async = client, client.get_encoder(), is_async
         self._key, self._tags = bytes(self._encoder.encode(key)), checked_tags(self._encoder, key, tags)
         self._ttl, self._lease = ttl_ms, lease_ms
         self._tag_ms = (ttl_ms or 0) + lease_ms + GRACE_MS
@@ -92,9 +92,11 @@ class Reader:
 
     def _new_flight(self) -> Flight:
         """Clients share it only if they share their connections, and so the cluster, the database and the user."""
-        name = (id(self._client.connection or self._client.connection_pool), self._key, self._tags, self._lease)
+        client = self._client  # a `RedisCluster` has neither of these attributes
+        connections = getattr(client, "connection", None) or getattr(client, "connection_pool", client)
+        name = (id(connections), self._key, self._tags, self._lease)
         seconds = (LEASES_MAX + 1) * self._lease / 1000
-        if isinstance(self._client, redis.asyncio.Redis):
+        if self._is_async:
             loop = asyncio.get_running_loop()
             return Flight((name, loop), asyncio.current_task(), loop.create_future(), seconds)
         return Flight(name, threading.get_ident(), concurrent.futures.Future(), seconds)
@@ -224,4 +226,4 @@ async def get_or_load_async(
     """As `quorate.get_or_load`. A task that is cancelled releases its lease, and another caller loads."""
     if isinstance(client, redis.Redis):
         raise TypeError("this client is not for asyncio: use quorate.get_or_load")
-    return await run_async(client, Reader(client, key, tags, millis("ttl", ttl), millis("lease", lease)).run(load))
+    return await run_async(client, Reader(client, key, tags, millis("ttl", ttl), millis("lease", lease), is_async=True).run(load))
