@@ -51,7 +51,8 @@ class Backend(unittest.TestCase):
         cls.cluster = cls.enterClassContext(contextlib.closing(Cluster(folder / "cluster", 1)))
         cls.cluster.wait_ready()
         cls.node = f"127.0.0.1:{cls.cluster.ports[0]}"
-        cls.caches = CacheHandler({"default": {"BACKEND": "quorate.django.Cache", "LOCATION": [f"redis://{cls.node}"], "KEY_PREFIX": "shop"}})
+        settings = {"BACKEND": "quorate.django.Cache", "LOCATION": [f"redis://{cls.node}"], "KEY_PREFIX": "shop"}
+        cls.caches = CacheHandler({"default": settings})
 
     def setUp(self):
         self.cache = self.caches["default"]
@@ -61,10 +62,13 @@ class Backend(unittest.TestCase):
         return self.cluster.call("PTTL", name)
 
     def test_a_row_that_is_invalidated_during_its_load_is_not_stored(self):
-        invalidations = (lambda: self.cache.delete("key"), lambda: self.cache.delete_many(["key"]), lambda: self.cluster.call("DEL", "tag"), self.cache.clear)
+        def load_and(invalidate):
+            return lambda: (invalidate(), "old")[1]
+
+        deletions = (lambda: self.cache.delete("key"), lambda: self.cache.delete_many(["key"]), lambda: self.cluster.call("DEL", "tag"))
         for method in ("get_or_set", "aget_or_set"):
-            for invalidate in invalidations:
-                self.assertEqual(outcome(self.cache, method, "key", lambda invalidate=invalidate: (invalidate(), "old")[1], tags=["tag"]), "old")
+            for invalidate in (*deletions, self.cache.clear):
+                self.assertEqual(outcome(self.cache, method, "key", load_and(invalidate), tags=["tag"]), "old")
                 self.assertEqual([self.cache.get("key"), outcome(self.cache, method, "key", "new", tags=["tag"])], [None, "new"])
                 self.cache.delete("key")
             self.assertEqual([outcome(self.cache, method, "key", lambda: self.cache.delete("key")), "key" in self.cache], [False, False])
@@ -90,9 +94,11 @@ class Backend(unittest.TestCase):
                 return
 
     def compare_a_call(self, draw, model, tags_of, key, version):
-        value, timeout, has_value = draw.choice([None, 0, 7, 2**53 + 1, "", "row", [1]]), draw.choice([None, 0, 300, 300]), model.has_key(key, version)
-        calls = [("get", key, "default"), ("get_many", "abc"), ("has_key", key), ("add", key, value, timeout), ("touch", key, timeout), ("delete", key)]
-        calls += [("set", key, value, timeout), ("set_many", {key: value}, timeout), ("delete_many", [key]), *[("get_or_set", key, value, timeout)] * 6]
+        value, timeout = draw.choice([None, 0, 7, 2**53 + 1, "", "row", [1]]), draw.choice([None, 0, 300, 300])
+        has_value = model.has_key(key, version)
+        calls = [("get", key, "default"), ("get_many", "abc"), ("has_key", key), ("add", key, value, timeout), ("touch", key, timeout)]
+        calls += [("set", key, value, timeout), ("set_many", {key: value}, timeout), ("delete", key), ("delete_many", [key])]
+        calls += [("get_or_set", key, value, timeout)] * 6
         calls += [("incr", key, 2), ("decr", key)] if isinstance(model.get(key, 0, version), int) else []
         calls += [("incr_version" if version == 1 else "decr_version", key)]
         method, *args = draw.choice(calls)
@@ -158,12 +164,14 @@ class Backend(unittest.TestCase):
         for value in (7, None, {"a": 1}):
             theirs.set("theirs", value)
             self.cache.delete("ours")
-            self.assertEqual([self.cache.get_or_set("theirs", self.fail), self.cache.get_or_set("ours", value), theirs.get("ours", 0)], [value] * 3)
+            got = [self.cache.get_or_set("theirs", self.fail), self.cache.get_or_set("ours", value), theirs.get("ours", 0)]
+            self.assertEqual(got, [value] * 3)
 
     def test_locations_name_several_nodes(self):
         dead = f"127.0.0.1:{free_port()}"
         urls = [f"redis://{dead}/3", f"redis://{self.node}/3"]
-        for location in (urls, ",".join(urls), ";".join(urls), [urls[0], self.node], f"redis://{dead},{self.node}/3", f"{urls[0]}?node={self.node}"):
+        in_one_url = [f"redis://{dead},{self.node}/3", f"{urls[0]}?node={self.node}"]
+        for location in (urls, ",".join(urls), ";".join(urls), [urls[0], self.node], *in_one_url):
             key = uuid.uuid4().hex
             Cache(location, {}).set(key, 7)
             self.assertEqual(self.cluster.call("GET", f":1:{key}", db=3), "7")
@@ -174,8 +182,8 @@ class Backend(unittest.TestCase):
 
     def test_options_reach_the_client(self):
         for pool in ("redis.BlockingConnectionPool", "quorate.ConnectionPool", redis.ConnectionPool):
-            options = {"pool_class": pool, "parser_class": "redis.connection.DefaultParser", "serializer": Json, "db": 5, "lease": 100, "deadline": 7}
-            cache = Cache(self.node, {"OPTIONS": options})
+            options = {"pool_class": pool, "parser_class": "redis.connection.DefaultParser", "serializer": Json}
+            cache = Cache(self.node, {"OPTIONS": options | {"db": 5, "lease": 100, "deadline": 7}})
             cache.clear()
             left = cache.get_or_set("key", lambda: [self.cluster.call("PTTL", ":1:key", db=5)])
             self.assertTrue(GRACE_MS + 10_000 < left[0] <= GRACE_MS + 100_000)

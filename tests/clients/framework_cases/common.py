@@ -41,7 +41,8 @@ def environment(**env: str) -> dict[str, str]:
 def django_connection(f: Fixture) -> Any:
     """Points Django's default database at that of the case."""
     if not settings.configured:
-        databases = {"default": {"ENGINE": "django.db.backends.postgresql"}, "lite": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}}
+        lite = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+        databases = {"default": {"ENGINE": "django.db.backends.postgresql"}, "lite": lite}
         settings.configure(DATABASES=databases, RQ_QUEUES={"default": {}})
         django.setup()
     django.db.connection.settings_dict.update(NAME=f.name, USER="postgres", HOST="127.0.0.1", PORT=f.postgres.port)

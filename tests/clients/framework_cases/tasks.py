@@ -11,7 +11,9 @@ import kombu.common
 import kombu.serialization
 import rq
 
-kombu.serialization.register("literal", lambda value: repr(value).encode(), lambda data: ast.literal_eval(data.decode()), "application/x-literal", "binary")
+kombu.serialization.register(
+    "literal", lambda value: repr(value).encode(), lambda data: ast.literal_eval(data.decode()), "application/x-literal", "binary"
+)
 
 
 def new_app(broker: str, backend: str) -> celery.Celery:

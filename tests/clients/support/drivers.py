@@ -21,8 +21,9 @@ It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error":
                              each worker's result of `get_or_load`, whose loader sends the commands and returns the value; not in Go and Java
     begin_load FIELD…        the same in the background, but its loaders wait until `end_load`, which gives the results of the oldest one.
                              `loads` tells for each that has not ended how often its loader was called
-    race key tags leases_ms  a worker for each lease calls `get_or_load` until KEY:stop exists. The loader reads KEY:row, pauses, and returns
-                             that, or nothing if 4 divides it. For each call: KEY:floor before, its result, KEY:row after, and whether it loaded
+    race key tags leases_ms  a worker for each lease calls `get_or_load` until KEY:stop exists. The loader reads KEY:row, pauses, and
+                             returns that, or nothing if 4 divides it. For each call: KEY:floor before, its result, KEY:row after, and
+                             whether it loaded
     transaction commands workers rounds tries swallow pipelined fail [pooled]
                              the results of `run_transaction`, which each worker calls `rounds` times. The function sends the commands, in one
                              pipeline if `pipelined`, and returns their replies. It leaves out errors if `swallow`. Then `fail` may make it end with

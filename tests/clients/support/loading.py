@@ -23,7 +23,8 @@ def begin(app, **options):
 
 
 def start(driver, key, value, op="load", **fields):
-    driver.send(op, **{"key": key, "tags": [], "value": value, "commands": [], "workers": 1, "ttl_ms": LONG_MS, "lease_ms": LONG_MS, **fields})
+    defaults = {"tags": [], "commands": [], "workers": 1, "ttl_ms": LONG_MS, "lease_ms": LONG_MS}
+    driver.send(op, key=key, value=value, **defaults | fields)
 
 
 def load(app, key, value, **fields):

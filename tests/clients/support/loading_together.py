@@ -71,7 +71,8 @@ def a_call_after_an_invalidation_does_not_wait_for_the_old_load(app):
         begin_load(app, key, "old", tags=tags)
         wait_for_loads(app, [1])
         app.direct("DEL", deleted)
-        equal([load(app, key, "new", tags=tags), app.driver.ask("end_load"), load(app, key, "newer", tags=tags)], [["new"], ["old"], ["new"]])
+        got = [load(app, key, "new", tags=tags), app.driver.ask("end_load"), load(app, key, "newer", tags=tags)]
+        equal(got, [["new"], ["old"], ["new"]])
         app.direct("DEL", key)
 
 

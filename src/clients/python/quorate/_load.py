@@ -200,8 +200,9 @@ class Reader:
             marker = found
 
     def _release(self, marker: bytes, found_nothing: bool) -> Steps[None]:
+        note = ("SET", self._key, marker + NOTHING, "IFEQ", marker, "PX", NOTHING_MS)
         try:
-            yield ("SET", self._key, marker + NOTHING, "IFEQ", marker, "PX", NOTHING_MS) if found_nothing else ("DELIFEQ", self._key, marker)
+            yield note if found_nothing else ("DELIFEQ", self._key, marker)
         except redis.RedisError as error:  # must not hide the loader's result
             if found_nothing and isinstance(error, OutOfMemoryError):
                 yield from self._release(marker, found_nothing=False)
@@ -209,11 +210,19 @@ class Reader:
                 logging.getLogger("quorate").warning("get_or_load could not release a lease, so readers wait until it ends: %s", error)
 
 
-def get_or_load(client: redis.Redis, key: bytes | str, load: Callable[[], Loaded], *, ttl: float, lease: float = LEASE_SECONDS, tags: Tags = ()) -> Any:
-    """Returns the key's value, in the type of `client.get`. If it is missing, one reader calls `load` and caches the result for `ttl` seconds.
+def get_or_load(
+    client: redis.Redis,
+    key: bytes | str,
+    load: Callable[[], Loaded],
+    *,
+    ttl: float,
+    lease: float = LEASE_SECONDS,
+    tags: Tags = (),
+) -> Any:
+    """Returns the key's value, in the type of `client.get`. If it is missing, one reader calls `load` and caches it for `ttl` seconds.
 
-    The other readers wait, and one of them takes over after `lease` seconds. `tags` are names of keys, and a DEL of one invalidates the value.
-    The result is returned but not cached if it is None, if it was invalidated during the load, or if the cluster is out of memory.
+    The other readers wait, and one of them takes over after `lease` seconds. `tags` are names of keys, and a DEL of one invalidates the
+    value. The result is returned but not cached if it is None, if it was invalidated during the load, or if the cluster is out of memory.
     """
     if isinstance(client, redis.asyncio.Redis):
         raise TypeError("this client is for asyncio: use quorate.asyncio.get_or_load")
@@ -221,7 +230,13 @@ def get_or_load(client: redis.Redis, key: bytes | str, load: Callable[[], Loaded
 
 
 async def get_or_load_async(
-    client: redis.asyncio.Redis, key: bytes | str, load: Callable[[], Awaitable[Loaded]], *, ttl: float, lease: float = LEASE_SECONDS, tags: Tags = ()
+    client: redis.asyncio.Redis,
+    key: bytes | str,
+    load: Callable[[], Awaitable[Loaded]],
+    *,
+    ttl: float,
+    lease: float = LEASE_SECONDS,
+    tags: Tags = (),
 ) -> Any:
     """As `quorate.get_or_load`. A task that is cancelled releases its lease, and another caller loads."""
     if isinstance(client, redis.Redis):

@@ -16,8 +16,8 @@ def _is(connection: object, module: str, *classes: str) -> bool:
 
 
 def _refusal(connection: object, wanted: str) -> TypeError:
-    kind = type(connection)
-    return TypeError(f"can't emit on {kind.__module__}.{kind.__qualname__}: pass the transaction's own connection, not a pool or an engine. {wanted}")
+    kind = f"{type(connection).__module__}.{type(connection).__qualname__}"
+    return TypeError(f"can't emit on {kind}: pass the transaction's own connection, not a pool or an engine. {wanted}")
 
 
 def _psycopg_cursor(kind: str, connection: Any) -> Any:

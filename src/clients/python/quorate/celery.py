@@ -44,7 +44,7 @@ class _Channel(transport.Channel):  # type: ignore[misc]
         """Workers store the bindings of their queues, so each job needn't repeat them."""
 
     def get_table(self, exchange: str) -> Any:
-        raise NotEmittableError(f"routing by the exchange {exchange!r} needs its bindings from the broker. Route the task to a queue instead")
+        raise NotEmittableError(f"routing by the exchange {exchange!r} needs the broker's bindings. Route the task to a queue instead")
 
     def basic_publish(self, message: dict[str, Any], *args: Any, **options: Any) -> Any:
         if "ignore_result" in message["headers"]:
@@ -61,9 +61,7 @@ def _first_task(signature: Any) -> Any:
         raise TypeError(f"{signature!r} is no signature: pass one such as task.s(17)")
     tasks = list(signature.tasks) if signature.subtask_type == "chain" else [signature]
     if not tasks or any(task.subtask_type for task in tasks):
-        raise NotEmittableError(
-            "only a task or a chain of tasks can be emitted, since groups and chords use the result backend. Enqueue a task that starts them"
-        )
+        raise NotEmittableError("groups and chords can't be emitted, since they use the result backend. Enqueue a task that starts them")
     return tasks[0]
 
 
@@ -83,7 +81,7 @@ def _record(signature: Any, options: dict[str, Any]) -> tuple[Recorder, Any]:
         channel.ignores_result = {**first.options, **signature.options, **options}.get("ignore_result", default)
         result = signature.apply_async(**options | {"connection": broker, "ignore_result": True})
         if not channel.broker.commands:
-            raise NotEmittableError(f"apply_async() of {first.task} has sent no message. An override must call Celery's at once, with all options")
+            raise NotEmittableError(f"{first.task} has sent no message. Its apply_async() must call Celery's at once, with all options")
         if first is signature or len(signature.tasks) == 1:
             result.ignored = channel.ignores_result
         return channel.broker, result

@@ -68,7 +68,7 @@ class _Hit(NamedTuple):
 
 
 class Cache(BaseCache):
-    """Takes the settings of Django's `RedisCache`, but LOCATION lists nodes of one cluster. OPTIONS may also have `lease` and `deadline`."""
+    """Takes the settings of Django's `RedisCache`, but LOCATION lists nodes of one cluster. OPTIONS may have `lease` and `deadline`."""
 
     def __init__(self, server: str | Sequence[str], params: dict[str, Any]) -> None:
         super().__init__(params)
@@ -122,7 +122,7 @@ class Cache(BaseCache):
         return ("SET", name, entry, "PX", ttl_ms) if ttl_ms else ("DEL", name)
 
     def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, tags: Tags = ()) -> Any:
-        """One caller computes a missing value, which isn't stored if the key or a tag was deleted meanwhile. Tags get no prefix or version."""
+        """One caller computes a missing value, which isn't stored if the key or a tag was deleted meanwhile. Tags get no prefix."""
         name = self.make_and_validate_key(key, version)
         names = checked_tags(self.client.get_encoder(), name, tags)
 
@@ -217,7 +217,15 @@ class Cache(BaseCache):
 
     # Django builds these from `aget` and `aset`, which would lose the lease, the tags or the atomicity.
 
-    async def aget_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None, *, tags: Tags = ()) -> Any:
+    async def aget_or_set(
+        self,
+        key: Any,
+        default: Any,
+        timeout: Any = DEFAULT_TIMEOUT,
+        version: int | None = None,
+        *,
+        tags: Tags = (),
+    ) -> Any:
         """`default` is called in Django's thread for synchronous code, so it may use the ORM."""
         return await sync_to_async(self.get_or_set)(key, default, timeout, version, tags=tags)
 

@@ -57,7 +57,15 @@ class Driver:
         return await self.scripts[source](keys, args)
 
     async def load(
-        self, key: str, tags: list[str], value: str | None, commands: list[list[str]], workers: int, ttl_ms: float, lease_ms: float, pause: Any = None
+        self,
+        key: str,
+        tags: list[str],
+        value: str | None,
+        commands: list[list[str]],
+        workers: int,
+        ttl_ms: float,
+        lease_ms: float,
+        pause: Any = None,
     ) -> object:
         async def loader() -> str | None:
             for command in commands:
@@ -66,7 +74,8 @@ class Driver:
                 await pause()
             return value
 
-        calls = (quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl_ms / 1000, lease=lease_ms / 1000, tags=tags) for _ in range(workers))
+        ttl, lease = ttl_ms / 1000, lease_ms / 1000
+        calls = (quorate.asyncio.get_or_load(self.client, key, loader, ttl=ttl, lease=lease, tags=tags) for _ in range(workers))
         return await asyncio.gather(*calls)
 
     async def begin_load(self, **fields: Any) -> str:
