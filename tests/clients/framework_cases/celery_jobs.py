@@ -81,6 +81,17 @@ def test_celery_finds_the_database_behind_sentinels(f: Fixture) -> None:
     equal(f.client(db=5).llen("celery"), 1)
 
 
+def test_celery_tells_monitors_of_a_task_at_the_commit(f: Fixture) -> None:
+    f.start()
+    app, monitor = new_app(dead_port(f)), f.enter_context(f.client(db=2).pubsub())
+    app.conf.task_send_sent_event = True
+    monitor.psubscribe("*celeryev*")
+    wait_until("it has subscribed", monitor.get_message)
+    enqueue(f.db, app.tasks["add"].s(1, 2))
+    wait_until("the event arrives", lambda: (event := monitor.get_message()) and event["channel"].endswith("task.sent"))
+    equal(f.dead_letters(), [])
+
+
 class Later(celery.Task):
     def apply_async(self, *args: Any, **options: Any) -> None:
         """As a task class does that waits for the commit by itself."""

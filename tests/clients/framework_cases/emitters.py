@@ -144,6 +144,22 @@ def test_scripts_are_emitted_as_text(f: Fixture) -> None:
     equal(f.jobs(), ["eval", "registered", "loaded", "foreign"])
 
 
+def test_a_rule_invalidates_the_values_of_a_tag(f: Fixture) -> None:
+    def pages() -> list[str]:
+        load = partial(f.sql, "SELECT name FROM authors")
+        return [quorate.get_or_load(f.cache, page, load, ttl=300, tags=["author:3"]) for page in ("page:1", "page:2")]
+
+    f.start()
+    f.sql("CREATE TABLE authors AS SELECT 3 AS id, 'Ada' AS name")
+    equal(pages(), ["Ada", "Ada"])
+    f.sql("UPDATE authors SET name = 'Bob'")
+    equal(pages(), ["Ada", "Ada"])  # so they are cached
+    f.sql("SELECT quorate.invalidate('authors', 'author:{id}')")
+    f.sql("UPDATE authors SET name = 'Cy'")
+    f.catch_up()
+    equal(pages(), ["Cy", "Cy"])
+
+
 def test_only_writes_are_taken(f: Fixture) -> None:
     f.start()
     emitter = quorate.Emitter(f.db)
