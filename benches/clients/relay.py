@@ -1,6 +1,6 @@
 """Run pgbench with and without emitting commands, and measure the relay's delay and memory.
 
-    python3 -m benches.clients.relay target/release/quorate [--seconds 10] [--turns 3] [--clients 8] [--rate 1000]
+    python3 -m benches.clients.relay target/release/quorate [--seconds 10] [--turns 3] [--clients 8] [--rate 1000] [--soak 10]
 
 Needs Linux, PostgreSQL with pgbench, and the packages `redis` and `psycopg`. benches/README.md explains the table.
 """
@@ -83,6 +83,20 @@ class Bench:
         figures, ended = self.load(EMIT), time.monotonic()
         return figures | {"catch-up": self.delay_ms(self.commit()[0], ended)}
 
+    def load_and_watch_outbox(self) -> Figures:
+        """Prints the outbox's largest size in each minute."""
+        print("| minute | most rows | most MB |\n|--:|--:|--:|", flush=True)
+        with ThreadPoolExecutor(1) as thread:
+            load = thread.submit(self.load_and_catch_up)
+            for minute in range(1, self.args.soak + 1):
+                end, sizes = time.monotonic() + 60, []
+                while time.monotonic() < end:
+                    sizes.append(self.db.execute("SELECT count(*), pg_total_relation_size('quorate.outbox') FROM quorate.outbox").fetchone())
+                    time.sleep(1.3)  # out of step with the relay's deletions
+                rows, size = map(max, zip(*sizes))
+                print(f"| {minute} | {rows:,} | {size / 1e6:.0f} |", flush=True)
+            return load.result()
+
     def measure(self, row: str) -> Figures:
         from support import relays
 
@@ -99,8 +113,12 @@ class Bench:
             relay = relays.Relay(self.cluster.dir, *arguments)
             stack.callback(relay.kill)
             wait_until("the relay is active", relay.is_active)
-            delays = thread.submit(self.probe)
-            figures = ({} if row == "idle" else self.load_and_catch_up()) | delays.result() | {"peak MB": relay.peak_bytes() / 1e6}
+            if row == "soak":
+                figures = self.load_and_watch_outbox()
+            else:
+                delays = thread.submit(self.probe)
+                figures = ({} if row == "idle" else self.load_and_catch_up()) | delays.result()
+            figures["peak MB"] = relay.peak_bytes() / 1e6
         commits, jobs = self.db.execute("SELECT count(*) FROM pgbench_history").fetchone()[0], self.cache.llen("jobs")
         if jobs != commits:
             raise RuntimeError(f"{commits} commits have left {jobs} jobs:\n{relay.said()}")
@@ -126,6 +144,7 @@ def main() -> None:
     parser.add_argument("--turns", type=positive, default=3)
     parser.add_argument("--clients", type=positive, default=8, help="of pgbench, and its scale")
     parser.add_argument("--rate", type=positive, help="transactions a second; by default, as many as possible")
+    parser.add_argument("--soak", type=positive, metavar="MINUTES", help="only emit jobs for so long, and show the size of the outbox")
     args = parser.parse_args()
     if not shutil.which(args.binary):
         parser.error(f"{args.binary} is no program that can be run")
@@ -135,7 +154,11 @@ def main() -> None:
             bench = Bench(stack, args)
         except ModuleNotFoundError as error:
             parser.error(f"{error}: run `pip install redis 'psycopg[binary]'`")
-        print_table([{row: bench.measure(row) for row in ROWS} for _ in range(args.turns)])
+        if args.soak:
+            args.seconds = 60 * args.soak
+            print(*(f"{name}: {figure:,.0f}" for name, figure in bench.measure("soak").items()), sep="\n")
+        else:
+            print_table([{row: bench.measure(row) for row in ROWS} for _ in range(args.turns)])
 
 
 if __name__ == "__main__":
