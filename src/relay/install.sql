@@ -6,6 +6,8 @@ BEGIN
     IF to_regnamespace('quorate') IS NULL THEN
         CREATE SCHEMA quorate;
     END IF;
+    PERFORM set_config('quorate.has_new_tables', (to_regclass('quorate.outbox') IS NULL)::text, false),
+        set_config('quorate.has_new_functions', (to_regproc('quorate.send') IS NULL)::text, false);
     -- Version 0.3 lists its relays there. They would ignore the outbox.
     IF to_regclass('quorate.relays') IS NOT NULL AND to_regclass('quorate.outbox') IS NULL
         AND current_setting('quorate.is_upgrade', true) IS DISTINCT FROM 'on' THEN
@@ -321,18 +323,40 @@ BEGIN
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
 END $$;
 
-REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret FROM PUBLIC;
-REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
-    quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow FROM PUBLIC;
-
--- pg_dump reads all tables, so the database's owner must be able to.
-GRANT USAGE ON SCHEMA quorate TO pg_database_owner;
-GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret TO pg_database_owner;
-
--- Roles that an earlier version has allowed get the rights of this one.
-DO $$
+-- A new function is open to all roles, also after a restore without privileges. The relay calls this when it finds them so.
+CREATE OR REPLACE FUNCTION quorate.restrict() RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    PERFORM quorate.allow(rolname) FROM pg_proc, aclexplode(proacl) JOIN pg_roles ON pg_roles.oid = grantee
+    REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret FROM PUBLIC;
+    REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change,
+        quorate.before_truncate, quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow,
+        quorate.restrict FROM PUBLIC;
+    -- pg_dump reads all tables, so the database's owner must be able to.
+    GRANT USAGE ON SCHEMA quorate TO pg_database_owner;
+    GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret TO pg_database_owner;
+END $$;
+
+DO $$
+DECLARE
+    role_name text;
+BEGIN
+    -- ALTER DEFAULT PRIVILEGES is meant for an application's own objects. It must not let a role write to the cluster.
+    FOR role_name IN SELECT rolname FROM pg_class, aclexplode(relacl) JOIN pg_roles ON pg_roles.oid = grantee
+        WHERE pg_class.oid = 'quorate.outbox'::regclass AND grantee <> relowner AND current_setting('quorate.has_new_tables', true) = 'true'
+    LOOP
+        EXECUTE format('REVOKE INSERT, UPDATE, DELETE, TRUNCATE, TRIGGER ON quorate.outbox, quorate.progress, quorate.skipped FROM %I', role_name);
+    END LOOP;
+    FOR role_name IN SELECT rolname FROM pg_proc, aclexplode(proacl) JOIN pg_roles ON pg_roles.oid = grantee
         WHERE pg_proc.oid = 'quorate.emit'::regproc AND grantee <> proowner
-            AND has_function_privilege(grantee, 'quorate.invalidate'::regproc, 'EXECUTE');
+    LOOP
+        IF current_setting('quorate.has_new_functions', true) = 'true' THEN
+            EXECUTE format('REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt,
+                quorate.on_change, quorate.invalidate FROM %I', role_name);
+        ELSIF EXISTS (SELECT FROM pg_namespace, aclexplode(nspacl) WHERE nspname = 'quorate' AND pg_get_userbyid(grantee) = role_name)
+            AND has_function_privilege(role_name, 'quorate.invalidate'::regproc, 'EXECUTE') THEN
+            -- An earlier version has allowed it, so it gets the rights of this one.
+            PERFORM quorate.allow(role_name);
+        END IF;
+    END LOOP;
+    PERFORM quorate.restrict();
 END $$;

@@ -20,13 +20,11 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(3600);
 impl Relay {
     /// Returns when there is a slot again.
     pub(crate) async fn replace_slot(&self, shared: &Shared<'_>, worker: &mut Worker<'_, '_>) -> Result<()> {
+        if upgrade::old_prefix(&mut **shared.postgres.lock().await)
+            .await?
+            .is_some()
         {
-            let mut postgres = shared.postgres.lock().await;
-            // Fails if this is a copy of a database beside it, which may still be in use.
-            postgres.has_slot(&self.name).await?;
-            if upgrade::old_prefix(&mut postgres).await?.is_some() {
-                return Err(upgrade::lost_slot(&self.name));
-            }
+            return Err(upgrade::lost_slot(&self.name));
         }
         tracing::warn!(
             "the slot '{}' is lost. Creating a new one, and applying commits in the order of their last commands",

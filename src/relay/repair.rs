@@ -42,6 +42,10 @@ impl Relay {
             Some(slot) if slot.holder.is_none() => format!("no relay holds the slot '{name}'"),
             Some(_) => format!("a relay holds the slot '{name}'"),
         };
+        let others = postgres.other_names(name).await?;
+        if !others.is_empty() {
+            let _ = write!(text, "\nrows also wait for other names: {}", others.join(", "));
+        }
         let obstacle = postgres.progress(name).await?.obstacle;
         if !obstacle.is_empty() {
             let _ = write!(text, "\nheld up by {obstacle}");

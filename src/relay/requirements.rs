@@ -1,4 +1,4 @@
-//! Checks that a PostgreSQL server can have a relay, with advice for where it is hosted.
+//! Checks that a PostgreSQL server can have a relay, with advice for where it is hosted, and that the schema stays safe.
 
 use crate::error::{Error, Result};
 use crate::postgres::connection::Connection;
@@ -111,10 +111,42 @@ pub(crate) async fn check(postgres: &mut Connection, has_slot: bool) -> Result<(
             missing.join("\n- ")
         )));
     }
+    let all_tables = postgres
+        .query("SELECT pubname FROM pg_publication WHERE puballtables")
+        .await?;
+    if !all_tables.text(0).is_empty() {
+        tracing::warn!(
+            "the publication {} has all tables, so each subscriber stops until it has those of `quorate relay sql`",
+            all_tables.text(0)
+        );
+    }
     if postgres.query("SHOW max_slot_wal_keep_size").await?.text(0) == "-1" {
         tracing::warn!(
             "max_slot_wal_keep_size is unlimited, so WAL can fill PostgreSQL's disk while no relay runs. Set it to what the disk can spare"
         );
     }
     Ok(())
+}
+
+/// Looks after what can go wrong with the schema while a relay runs.
+pub(crate) async fn watch(postgres: &mut Connection) -> Result<()> {
+    let sql = "SELECT proacl IS NULL, (
+            SELECT min(subname) FROM pg_subscription JOIN pg_subscription_rel ON srsubid = oid WHERE subenabled AND srrelid = 'quorate.outbox'::regclass
+        ) FROM pg_proc WHERE oid = 'quorate.send'::regproc";
+    let row = postgres.query(sql).await?;
+    if row.is(0) {
+        postgres.query("SELECT quorate.restrict()").await?;
+        tracing::warn!(
+            "the schema quorate had lost its privileges, as by pg_restore --no-acl. Only its owner may emit now: run \
+             `quorate relay install --allow ROLE` for the others"
+        );
+    }
+    match row.text(1) {
+        "" => Ok(()),
+        // Its rows can't be told from those of a loaded dump.
+        subscription => Err(Error::Refused(format!(
+            "the subscription {subscription} writes to quorate.outbox, so this relay would apply the publisher's commands too. Leave the \
+             schema quorate out of the publication, or disable the subscription"
+        ))),
+    }
 }

@@ -98,6 +98,10 @@ impl Relay {
             let letters = cluster.dead_letters().await?;
             let (slot, skipped) = self.measure(&mut postgres, metrics).await?;
             metrics.lock().dead_letters = letters + skipped;
+            if slot.is_none() {
+                // Fails if this is a copy of a database beside it, which may still be in use.
+                postgres.has_slot(name).await?;
+            }
             // After the slot, since this is set before one is created.
             let is_slot_new = postgres.progress(name).await?.is_slot_new;
             *has_worked = true;

@@ -129,13 +129,7 @@ impl Relay {
         // If no commit is older than the slot, all have their exact order, whenever the relay starts.
         let sql = "UPDATE quorate.progress SET is_slot_new = false WHERE name = $1 AND is_slot_new AND NOT EXISTS (TABLE quorate.outbox)";
         postgres.query_with(sql, &self.name.0).await?;
-        let others: Vec<String> = postgres
-            .progress_of_all()
-            .await?
-            .into_iter()
-            .map(|one| one.name)
-            .filter(|one| *one != self.name.0)
-            .collect();
+        let others = postgres.other_names(&self.name).await?;
         if !others.is_empty() {
             tracing::warn!(
                 "this database has relays with other names, too: {}. Each name gets all commands, so each needs its own cluster, and a \
@@ -212,7 +206,9 @@ impl Relay {
     pub async fn uninstall(&self, client: Client) -> Result<String> {
         let (name, cluster) = (&self.name, Cluster::new(client, &self.name));
         let mut postgres = self.administer().await?;
-        if postgres.has_slot(name).await? {
+        // Then this is a copy, and the slot and the ledger are the original's.
+        let is_copy = postgres.owns_slot(name).await? == Some(false);
+        if !is_copy {
             postgres.require_free_slot(name).await?;
         }
         let (stored, own) = (cluster.stored().await?, postgres.find_progress(name).await?);
@@ -231,7 +227,7 @@ impl Relay {
         let is_own = |stored: &Bytes| {
             is_old && upgrade::is_position(stored) || ledger.map(|one| one.database) == own.map(|own| own.id)
         };
-        if stored.as_ref().is_none_or(is_own) {
+        if stored.as_ref().is_none_or(|stored| !is_copy && is_own(stored)) {
             cluster.replace(stored.as_ref(), None).await?;
         } else {
             tracing::warn!(
@@ -261,7 +257,9 @@ impl Relay {
             upgrade::forget_old_name(&mut postgres, name).await?;
         }
         // Last, since a relay that is still installed would create it again.
-        postgres.drop_slot(name).await?;
+        if !is_copy {
+            postgres.drop_slot(name).await?;
+        }
         let dropped = if waiting > 0 {
             format!(" {waiting} commits were still waiting, and won't be applied.")
         } else {

@@ -5,7 +5,6 @@ use std::time::{Duration, SystemTime};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::Name;
 use crate::batch::Batch;
 use crate::cluster::Cluster;
 use crate::error::{Error, Result};
@@ -16,6 +15,7 @@ use crate::postgres::outbox::{Outbox, Patience, Scope, Search};
 use crate::postgres::progress::Progress;
 use crate::queue::{Outcome, Queue};
 use crate::wal::Lsn;
+use crate::{Name, requirements};
 
 const TIDY_EVERY: Duration = Duration::from_secs(1);
 /// After so long without an answer from the cluster, a standby may do better.
@@ -222,6 +222,7 @@ impl<'a, 'b> Worker<'a, 'b> {
             ..
         } = self.shared;
         let own = postgres.lock().await.progress(name).await?;
+        requirements::watch(&mut **postgres.lock().await).await?;
         let (stored, letters) = tokio::try_join!(self.cluster.ledger(), self.cluster.dead_letters())?;
         let (ledger, finished) = self.observe(&own, stored)?;
         if own.ledger.as_ref() != Some(&ledger) {

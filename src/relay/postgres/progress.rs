@@ -52,6 +52,11 @@ impl Connection {
         Ok(progress.collect())
     }
 
+    pub(crate) async fn other_names(&mut self, name: &Name) -> Result<Vec<String>> {
+        let names = self.progress_of_all().await?.into_iter().map(|one| one.name);
+        Ok(names.filter(|other| *other != name.0).collect())
+    }
+
     /// `None` if this name isn't installed.
     pub(crate) async fn find_progress(&mut self, name: &Name) -> Result<Option<Progress>> {
         let all = self.progress_of_all().await?;

@@ -27,20 +27,25 @@ fn matches_standby(setting: &str, application: &str) -> bool {
 }
 
 impl Connection {
-    /// Whether the slot exists, even if it is unusable. Fails if the name is taken by one that can't be the relay's.
-    pub(crate) async fn has_slot(&mut self, name: &Name) -> Result<bool> {
+    /// Whether the slot can be the relay's, if there is one of this name.
+    pub(crate) async fn owns_slot(&mut self, name: &Name) -> Result<Option<bool>> {
         let sql = format!(
             "SELECT true, database = current_database() AND plugin = 'pgoutput' FROM pg_replication_slots WHERE slot_name = '{name}'"
         );
         let row = self.query(&sql).await?;
-        if row.is(0) && !row.is(1) {
-            return Err(Error::Refused(format!(
-                "the slot '{name}' at {} belongs to another database or program. Choose another --name. If this database replaces \
-                 that one, stop its relays and run SELECT pg_drop_replication_slot('{name}')",
+        Ok(row.is(0).then(|| row.is(1)))
+    }
+
+    /// Whether the slot exists, even if it is unusable. Fails if the name is taken by one that can't be the relay's.
+    pub(crate) async fn has_slot(&mut self, name: &Name) -> Result<bool> {
+        match self.owns_slot(name).await? {
+            Some(false) => Err(Error::Refused(format!(
+                "the slot '{name}' at {} belongs to another database or program. Choose another --name, and in a copy of that database, \
+                 uninstall this one. If this database replaces that one, stop its relays and run SELECT pg_drop_replication_slot('{name}')",
                 self.address
-            )));
+            ))),
+            owns => Ok(owns.is_some()),
         }
-        Ok(row.is(0))
     }
 
     /// `None` if it is missing, invalidated or being created, or has lost its publication.

@@ -76,3 +76,24 @@ def test_a_role_that_may_read_everything_can_change_nothing(t: Fixture) -> None:
     t.relay()
     t.catch_up()
     equal((t.jobs(), t.dead_letters()), (["first", "second"], []))
+
+
+def test_default_privileges_let_nobody_emit(t: Fixture) -> None:
+    t.sql("CREATE ROLE analyst LOGIN; ALTER DEFAULT PRIVILEGES GRANT USAGE ON SCHEMAS TO analyst")
+    t.sql("ALTER DEFAULT PRIVILEGES GRANT ALL ON FUNCTIONS TO analyst; ALTER DEFAULT PRIVILEGES GRANT ALL ON TABLES TO analyst")
+    for _ in range(2):
+        t.run("install")
+        for statement in ("SELECT quorate.emit('DEL', 'k')", "DELETE FROM quorate.outbox", "TRUNCATE quorate.progress"):
+            raises(psycopg.errors.InsufficientPrivilege, "permission denied", partial(t.connect("analyst").execute, statement))
+    t.connect("analyst").execute("TABLE quorate.outbox")  # as pg_dump does
+
+
+def test_a_restore_without_privileges_lets_nobody_emit(t: Fixture) -> None:
+    t.sql("CREATE ROLE auditor LOGIN IN ROLE pg_read_all_data")
+    t.run("install")
+    t.dump()
+    t.restore("--clean", "--no-acl")
+    relay = t.relay()
+    t.catch_up()
+    raises(psycopg.errors.InsufficientPrivilege, "permission denied", partial(t.connect("auditor").execute, "SELECT quorate.receipt()"))
+    mentions(relay.said(), "--allow")

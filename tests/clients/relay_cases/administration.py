@@ -4,6 +4,7 @@ import contextlib
 import shutil
 
 from relay_cases.fixture import Fixture, mentions
+from support import relays
 from support.expect import equal
 from support.postgres import Postgres, program
 from support.relays import Relay
@@ -81,6 +82,35 @@ def test_a_dump_without_schema_is_loaded_beside_a_running_relay(t: Fixture) -> N
         equal(t.jobs(), [str(n) for n in range(1, 301)])
     t.catch_up()
     equal(t.sql("SELECT array_agg(name) FROM quorate.progress"), [t.name])
+
+
+def test_a_copy_of_a_database_gets_rid_of_the_originals_name(t: Fixture) -> None:
+    t.run("install")
+    t.db.close()
+    with t.postgres.connect() as admin:
+        admin.execute(f"CREATE DATABASE copy_{t.name} TEMPLATE {t.name}")
+    copy, original = t.postgres.url(f"copy_{t.name}"), t.name
+    mentions(t.run(url=copy, code=1), "another database", "uninstall")
+    t.name += "_copy"
+    t.run("install", url=copy)
+    mentions(t.run("status", url=copy), f"other names: {original}")
+    t.name = original
+    t.run("uninstall", url=copy)
+    t.db = t.connect()
+    t.relay()
+    t.catch_up()
+
+
+def test_a_subscribers_relay_leaves_the_publishers_commands_alone(t: Fixture) -> None:
+    publisher = t.enter_context(contextlib.closing(Postgres()))
+    with publisher.connect() as source:
+        source.execute("CREATE PUBLICATION everything FOR ALL TABLES")
+        mentions(relays.run("install", publisher.url(), "--name", f"{t.name}_source", *t.cluster_flags), "everything", "subscriber")
+    relay = t.start()
+    t.sql(f"CREATE SUBSCRIPTION everything CONNECTION '{publisher.url()}' PUBLICATION everything WITH (copy_data = false)")
+    wait_until("the relay refuses", lambda: "subscription everything" in relay.said() and not relay.is_active())
+    t.sql("DROP SUBSCRIPTION everything")
+    t.catch_up()
 
 
 def test_the_owner_and_allowed_roles_can_dump(t: Fixture) -> None:
