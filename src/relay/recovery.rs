@@ -59,10 +59,6 @@ impl Relay {
 
     async fn create_slot(&self) -> Result<()> {
         let mut postgres = Connection::for_sql(&self.url).await?;
-        if !postgres.has_publication().await? {
-            // A restore creates it just after the triggers, and would fail if it existed.
-            sleep(CREATE_PAUSE).await;
-        }
         postgres.lock_administration(CREATE_TIMEOUT).await?;
         // Meanwhile, another relay may have created the slot, or this name may have been uninstalled.
         postgres.progress(&self.name).await?;

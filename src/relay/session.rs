@@ -120,13 +120,15 @@ impl Session<'_, '_> {
                 (Event::Emitted(id), Some(header)) if id.xid as u32 == header.xid => Some(*id),
                 _ => None,
             };
-            let id = match (&mut converter, header) {
-                (Some(converter), Some(header)) => converter.pass(&event, id, header, queue).await?,
-                _ => id,
-            };
-            if let Some((id, header)) = id.zip(header) {
-                queue.lock().announce(id, header);
-                self.has_commits.notify_one();
+            if let Some(header) = header {
+                let ids = match &mut converter {
+                    Some(converter) => converter.pass(&event, id, header, queue).await?,
+                    None => [id, None],
+                };
+                for id in ids.into_iter().flatten() {
+                    queue.lock().announce(id, header);
+                    self.has_commits.notify_one();
+                }
             }
             match event {
                 Event::Begin(next) => header = Some(next),

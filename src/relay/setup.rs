@@ -156,6 +156,9 @@ impl Relay {
             .ok_or_else(|| not_installed(&self.name, &postgres.address))?;
         let mut tries = 0;
         loop {
+            if is_old {
+                upgrade::interrupt_old_relay(replication, &self.name).await?;
+            }
             let confirmed = postgres
                 .slot(&self.name)
                 .await?

@@ -4,12 +4,16 @@
 SET LOCAL lock_timeout = '5s';
 
 DO $$
+DECLARE
+    publication text;
 BEGIN
     IF EXISTS (SELECT FROM quorate.progress) THEN
         RETURN;
     END IF;
     DROP TABLE IF EXISTS quorate.relays;
-    DROP PUBLICATION IF EXISTS quorate;
+    FOR publication IN SELECT pubname FROM pg_publication WHERE pubname ~ '^quorate(_relay_[0-9]+)?$' LOOP
+        EXECUTE format('DROP PUBLICATION %I', publication);
+    END LOOP;
     DROP VIEW quorate.rules, quorate.commands;
     DROP TABLE quorate.outbox, quorate.progress, quorate.skipped, quorate.secret;
     DROP FUNCTION quorate.on_change, quorate.before_truncate CASCADE;

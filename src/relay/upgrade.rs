@@ -114,6 +114,15 @@ pub(crate) async fn ledger_of(
     })
 }
 
+/// Makes an old relay reconnect, so that its position stands still for a moment.
+pub(crate) async fn interrupt_old_relay(postgres: &mut Connection, name: &Name) -> Result<()> {
+    let sql = format!(
+        "SELECT pg_terminate_backend(pid, 1000) FROM pg_replication_slots JOIN pg_stat_activity ON pid = active_pid \
+         WHERE slot_name = '{name}' AND pg_has_role(usesysid, 'USAGE')"
+    );
+    postgres.query(&sql).await.map(drop)
+}
+
 /// Whether this is a position of version 0.3.
 pub(crate) fn is_position(stored: &[u8]) -> bool {
     Position::parse(stored).is_some()
@@ -150,7 +159,7 @@ impl Converter {
         id: Option<Id>,
         header: Header,
         queue: &Mutex<Queue>,
-    ) -> Result<Option<Id>> {
+    ) -> Result<[Option<Id>; 2]> {
         let old_id = Id {
             era: 0,
             xid: header.lsn.0,
@@ -161,10 +170,13 @@ impl Converter {
             }
             // A session never goes back to the old functions, so its messages come first.
             Event::Emitted(_) if self.count > 0 => self.new_id = self.new_id.or(id),
-            Event::Commit(_) if self.count > 0 => return self.commit(header).await.map(|()| Some(old_id)),
-            _ => return Ok(id),
+            Event::Commit(_) if self.count > 0 => {
+                self.commit(header).await?;
+                return Ok([Some(old_id), self.new_id.take()]);
+            }
+            _ => return Ok([id, None]),
         }
-        Ok(None)
+        Ok([None; 2])
     }
 
     async fn add(&mut self, content: Bytes, header: Header) -> Result<()> {
@@ -212,7 +224,11 @@ impl Converter {
 
     async fn commit(&mut self, header: Header) -> Result<()> {
         self.insert().await?;
-        if let Some(Id { era, xid }) = self.new_id.take() {
+        // Another name may have applied only the old part. It would take the rest for applied too, if that had the same id.
+        if let Some(Id { era, xid }) = self.new_id
+            && self.postgres.progress_of_all().await?.len() == 1
+        {
+            self.new_id = None;
             let begun = Instant::now();
             while !self
                 .postgres

@@ -163,7 +163,7 @@ impl<'a, 'b> Worker<'a, 'b> {
         };
         match &outcome {
             Outcome::Unsure(why) if self.answered.elapsed() > GIVE_UP_AFTER => {
-                self.note_obstacle(why);
+                self.note_obstacle(&format!("cannot write to the cluster: {why}"));
                 self.publish_obstacle().await?;
                 return Err(Error::Temporary(format!(
                     "gave up the slot, since writes to the cluster fail: {why}"
@@ -223,7 +223,8 @@ impl<'a, 'b> Worker<'a, 'b> {
         } = self.shared;
         let own = postgres.lock().await.progress(name).await?;
         requirements::watch(&mut **postgres.lock().await).await?;
-        let (stored, letters) = tokio::try_join!(self.cluster.ledger(), self.cluster.dead_letters())?;
+        // One after the other: with a second connection, a node that hangs would cost two timeouts.
+        let (stored, letters) = (self.cluster.ledger().await?, self.cluster.dead_letters().await?);
         let (ledger, finished) = self.observe(&own, stored)?;
         if own.ledger.as_ref() != Some(&ledger) {
             postgres.lock().await.note(name, &ledger).await?;

@@ -7,7 +7,9 @@ use crate::Name;
 use crate::error::{Error, Result};
 use crate::wal::{Lsn, Timestamp};
 
-const PUBLICATION: &str = "SELECT true FROM pg_publication WHERE pubname = 'quorate'";
+/// pgoutput needs a publication, which must be older than the slot. It stays empty. Version 0.3 has called it `quorate`.
+pub(super) const PUBLICATION: &str =
+    "SELECT pubname FROM pg_publication WHERE pubname ~ '^quorate(_relay_[0-9]+)?$' ORDER BY oid LIMIT 1";
 
 /// A slot and its server at one moment.
 pub(crate) struct Slot {
@@ -71,10 +73,6 @@ impl Connection {
         }))
     }
 
-    pub(crate) async fn has_publication(&mut self) -> Result<bool> {
-        Ok(self.query(PUBLICATION).await?.is(0))
-    }
-
     /// Replaces an unusable slot, which waits for all open transactions. The caller has the lock for administration.
     pub(crate) async fn create_slot(&mut self, name: &Name) -> Result<()> {
         // First, so that a crash can't leave a new slot without it.
@@ -83,9 +81,13 @@ impl Connection {
         ))
         .await?;
         self.drop_slot(name).await?;
-        // pgoutput needs a publication, which must be older than the slot. It stays empty.
-        if !self.has_publication().await? {
-            self.query("CREATE PUBLICATION quorate").await?;
+        if self.rows(PUBLICATION).await?.is_empty() {
+            // A restore may be about to create the dump's, and would fail if this one had the same name.
+            self.query(&format!(
+                "CREATE PUBLICATION quorate_relay_{}",
+                quorate_host::random_u64() as u32
+            ))
+            .await?;
         }
         // Standbys copy only slots with this flag.
         let has_failover = self

@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes};
 use postgres_protocol::message::{backend, frontend};
 
 use super::connection::Connection;
+use super::slot::PUBLICATION;
 use crate::Relay;
 use crate::error::{Error, Result};
 use crate::ledger::Id;
@@ -35,7 +36,11 @@ impl Stream {
     pub(crate) async fn start(relay: &Relay, old_prefix: Option<String>) -> Result<Stream> {
         let mut connection = Connection::for_replication(&relay.url).await?;
         let pid = connection.query("SELECT pg_backend_pid()").await?.get(0)?;
-        let options = "proto_version '1', publication_names 'quorate', messages 'true'";
+        let publication = connection.query(PUBLICATION).await?;
+        let options = format!(
+            "proto_version '1', publication_names '{}', messages 'true'",
+            publication.text(0)
+        );
         connection
             .query(&format!(
                 "START_REPLICATION SLOT \"{}\" LOGICAL 0/0 ({options})",

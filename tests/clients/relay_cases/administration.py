@@ -66,6 +66,16 @@ def test_an_old_dump_is_restored_under_a_running_relay(t: Fixture) -> None:
     t.wait_until_confirmed()
 
 
+def test_a_relay_that_starts_before_a_restore_has_ended_doesnt_make_it_fail(t: Fixture) -> None:
+    relay = leave_applied_and_waiting_rows(t)
+    publication = t.sql("SELECT pubname FROM pg_publication")
+    t.sql(f"DROP PUBLICATION {publication}")  # as while a restore checks foreign keys
+    relay.start()
+    wait_until("the relay has a publication", lambda: t.sql("SELECT count(*) FROM pg_publication"))
+    t.sql(f"CREATE PUBLICATION {publication}")
+    check_that_each_job_arrives_once(t)
+
+
 def test_a_dump_without_schema_is_loaded_beside_a_running_relay(t: Fixture) -> None:
     t.sql("CREATE DATABASE source_" + t.name)
     source, own = t.postgres.url("source_" + t.name), t.name

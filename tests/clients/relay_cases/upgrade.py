@@ -1,12 +1,15 @@
 """Taking over from release 0.3.0, whose SQL is in install-0.3.sql."""
 
+import itertools
 import pathlib
+import subprocess
 
 import psycopg
 
 from relay_cases.fixture import Fixture, mentions
 from support import relays
-from support.expect import equal, raises
+from support.expect import equal, in_threads, raises
+from support.postgres import program
 from support.wait import wait_until
 
 
@@ -55,6 +58,44 @@ def test_old_and_new_commits_arrive_once_and_in_order(t: Fixture) -> None:
     t.sql("COMMIT PREPARED 'old'")
     wait_until_upgraded(t)
     equal((t.jobs(), t.cache.keys("user:*")), (["old", "new", "old half", "new half", "prepared"], []))
+
+
+def test_a_second_name_gets_the_new_half_of_a_commit_whose_old_half_it_has(t: Fixture) -> None:
+    first, second, mixed = t.name, f"{t.name}_second", t.connect()
+    install_old(t)
+    t.name, t.position = second, f"{t.position}_second"
+    install_old(t)
+    with mixed.transaction():
+        mixed.execute("SELECT quorate.emit('RPUSH', 'jobs', 'old half')")
+        t.name = first
+        t.run("install")
+        mixed.execute("TABLE quorate.commands")
+        mixed.execute("SELECT quorate.emit('RPUSH', 'jobs', 'new half')")
+    store_old_position(t)
+    t.relay()
+    wait_until("the first name has both halves", lambda: t.jobs() == ["old half", "new half"])
+    t.name = second
+    t.relay()
+    wait_until_upgraded(t)
+    equal(t.jobs(), ["old half", "new half", "new half"])
+
+
+def test_install_ends_the_stream_of_an_old_relay_that_keeps_moving_its_position(t: Fixture) -> None:
+    install_old(t)
+    options = ["--option=proto_version=1", "--option=publication_names=quorate", "--file=/dev/null", "--no-loop", "--status-interval=0", "--fsync-interval=0"]
+    stream = t.enter_context(subprocess.Popen([program("pg_recvlogical"), "--dbname", t.url, "--slot", t.name, "--start", *options]))
+    t.callback(stream.kill)
+    wait_until("the slot is in use", lambda: t.slot("active"))
+    position = t.cache.get(t.position).split()
+
+    def move() -> None:
+        for time in itertools.count():
+            old, position[3] = " ".join(position), str(time)
+            if stream.poll() is not None or not t.cache.execute_command("SET", t.position, " ".join(position), "IFEQ", old):
+                return
+
+    in_threads([move, lambda: t.run("install")])
+    wait_until("the old stream has ended", lambda: not t.slot("active"))
 
 
 def test_a_relay_takes_over_without_install_and_keeps_large_commits(t: Fixture) -> None:
