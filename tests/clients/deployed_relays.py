@@ -108,6 +108,8 @@ def the_chart_installs_and_relays_with_mutual_tls(folder: pathlib.Path, stack: c
     execute(postgres, "shop", "SELECT pg_drop_replication_slot('shop_1')")
     with running(relays[first], first):
         check_delivery(postgres, "shop", client, "web app")
+        with psycopg.connect(host=str(postgres.folder), port=postgres.port, dbname="shop", user="postgres", autocommit=True) as sql:
+            wait_until("the outbox is empty", lambda: not sql.execute("TABLE quorate.outbox").fetchone())
     client.delete("{quorate}:relay:shop_1")
     assert install.run().returncode == relays[first].run().returncode == 1, "no new pod hides a gap"
     succeeds(relays[first], "resume")  # as deploy/README.md has it
