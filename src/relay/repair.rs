@@ -9,7 +9,7 @@ use crate::commit::Collector;
 use crate::error::{Error, Result};
 use crate::ledger::Id;
 use crate::postgres::connection::{Connection, Row};
-use crate::postgres::outbox::{Outbox, Patience, is_in};
+use crate::postgres::outbox::{Outbox, ScanTimeout, is_in};
 use crate::queue::Outcome;
 use crate::{Relay, letter};
 
@@ -95,7 +95,7 @@ impl Relay {
         }
         let mut outbox = Outbox {
             postgres: &mut postgres,
-            patience: &mut Patience::default(),
+            scan_timeout: &mut ScanTimeout::default(),
             name,
         };
         outbox

@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::error::{Error, Result};
 use crate::metrics::{self, Metrics};
 use crate::postgres::connection::Connection;
-use crate::postgres::outbox::Patience;
+use crate::postgres::outbox::ScanTimeout;
 use crate::postgres::slot::Slot;
 use crate::worker::{Shared, Worker};
 use crate::{Relay, recovery, session, upgrade};
@@ -49,11 +49,11 @@ impl Relay {
         connect: &impl AsyncFn() -> Result<Client>,
         metrics: &Mutex<Metrics>,
     ) -> Error {
-        let (mut has_worked, mut pause, mut patience) = (false, PAUSE_MIN, Patience::default());
+        let (mut has_worked, mut pause, mut scan_timeout) = (false, PAUSE_MIN, ScanTimeout::default());
         loop {
             let begun = Instant::now();
             let Err(error) = self
-                .attempt(connect, metrics, &mut has_worked, &mut patience)
+                .attempt(connect, metrics, &mut has_worked, &mut scan_timeout)
                 .await;
             metrics.lock().is_active = false;
             match error {
@@ -75,7 +75,7 @@ impl Relay {
         connect: &impl AsyncFn() -> Result<Client>,
         metrics: &Mutex<Metrics>,
         has_worked: &mut bool,
-        patience: &mut Patience,
+        scan_timeout: &mut ScanTimeout,
     ) -> Result<Infallible> {
         let name = &self.name;
         let mut postgres = Connection::for_replication(&self.url).await?;
@@ -113,7 +113,7 @@ impl Relay {
                 continue;
             }
             let shared = Shared::new(name, &mut postgres, &cluster, metrics).await?;
-            let mut worker = Worker::new(&shared, &mut cluster, patience).await?;
+            let mut worker = Worker::new(&shared, &mut cluster, scan_timeout).await?;
             match slot {
                 None => self.replace_slot(&shared, &mut worker).await?,
                 Some(slot) if is_slot_new => recovery::catch_up(&shared, &mut worker, slot.confirmed).await?,

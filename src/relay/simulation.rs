@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IteratorRandom;
 use rand::{RngExt, SeedableRng};
 
-use self::cluster::{Cluster, Known};
+use self::cluster::{Cluster, TrackedTransaction};
 use self::database::{Database, Transaction};
 use self::relay::{Mode, Relay};
 use crate::batch::Batch;
@@ -68,7 +68,7 @@ struct World {
     now: Timestamp,
     has_faults: bool,
     /// By serial.
-    known: Vec<Known>,
+    known: Vec<TrackedTransaction>,
     database: Database,
     /// A standby that is behind, or a dump.
     copy: Database,
@@ -148,7 +148,7 @@ impl World {
         };
         self.database.next_xid += self.random.random_range(1..3);
         let saw = self.database.outbox.values().map(|one| one.serial).collect();
-        self.known.push(Known {
+        self.known.push(TrackedTransaction {
             transaction: transaction.clone(),
             saw,
             follows: Vec::new(),

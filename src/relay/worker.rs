@@ -11,14 +11,14 @@ use crate::error::{Error, Result};
 use crate::ledger::{Census, Id, Ledger};
 use crate::metrics::Metrics;
 use crate::postgres::connection::{Connection, literal};
-use crate::postgres::outbox::{Outbox, Patience, Scope, Search};
+use crate::postgres::outbox::{Outbox, ScanTimeout, Scope, Search};
 use crate::postgres::progress::Progress;
 use crate::queue::{Outcome, Queue};
 use crate::wal::Lsn;
 use crate::{Name, requirements};
 
 const TIDY_EVERY: Duration = Duration::from_secs(1);
-/// After so long without an answer from the cluster, a standby may do better.
+/// A relay that gets no answer from the cluster for this time releases the slot, since a standby relay may still reach it.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(10);
 const VISIBILITY_PAUSE_MAX: Duration = Duration::from_millis(50);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -37,7 +37,7 @@ pub(crate) struct Shared<'a> {
 pub(crate) struct Worker<'a, 'b> {
     shared: &'a Shared<'b>,
     cluster: &'a mut Cluster,
-    patience: &'a mut Patience,
+    scan_timeout: &'a mut ScanTimeout,
     /// What each name has noted in `quorate.progress`.
     noted: Vec<Ledger>,
     pub next_tidy: Instant,
@@ -53,7 +53,7 @@ pub(crate) struct Worker<'a, 'b> {
 macro_rules! outbox {
     ($worker:ident.$($call:tt)*) => {{
         let mut postgres = $worker.shared.postgres.lock().await;
-        Outbox { postgres: &mut postgres, patience: $worker.patience, name: $worker.shared.name }.$($call)*.await
+        Outbox { postgres: &mut postgres, scan_timeout: $worker.scan_timeout, name: $worker.shared.name }.$($call)*.await
     }};
 }
 
@@ -89,12 +89,12 @@ impl<'a, 'b> Worker<'a, 'b> {
     pub(crate) async fn new(
         shared: &'a Shared<'b>,
         cluster: &'a mut Cluster,
-        patience: &'a mut Patience,
+        scan_timeout: &'a mut ScanTimeout,
     ) -> Result<Worker<'a, 'b>> {
         let mut worker = Worker {
             shared,
             cluster,
-            patience,
+            scan_timeout,
             noted: Vec::new(),
             next_tidy: Instant::now(),
             obstacle: String::new(),

@@ -20,13 +20,13 @@ const PAGE_ROWS: usize = 8000;
 /// A page ends with the row that reaches this.
 const PAGE_BYTES: usize = 4 << 20;
 const FOUND_MAX: usize = 100_000;
-const PATIENCE_MAX: Duration = Duration::from_secs(600);
-const PATIENCE_LASTS: Duration = Duration::from_secs(3600);
+const SCAN_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+const SCAN_TIMEOUT_RESET_AFTER: Duration = Duration::from_secs(3600);
 
 /// The time limit of queries whose work grows with the outbox. A fixed one would either notice a hanging server late, or never let a large
 /// query finish. So it doubles each time that it is reached.
 #[derive(Default)]
-pub(crate) struct Patience(Option<(Duration, Instant)>);
+pub(crate) struct ScanTimeout(Option<(Duration, Instant)>);
 
 /// Which commits a search is for.
 pub(crate) enum Scope<'a> {
@@ -48,7 +48,7 @@ pub(crate) struct Search<'a> {
 
 pub(crate) struct Outbox<'a> {
     pub postgres: &'a mut Connection,
-    pub patience: &'a mut Patience,
+    pub scan_timeout: &'a mut ScanTimeout,
     pub name: &'a Name,
 }
 
@@ -107,15 +107,15 @@ impl Outbox<'_> {
     async fn scan(&mut self, sql: &str) -> Result<Vec<Row>> {
         let (usual, begun) = (self.postgres.timeout, Instant::now());
         let raised = self
-            .patience
+            .scan_timeout
             .0
-            .filter(|(_, since)| since.elapsed() < PATIENCE_LASTS);
+            .filter(|(_, since)| since.elapsed() < SCAN_TIMEOUT_RESET_AFTER);
         let limit = raised.map_or(usual, |(limit, _)| limit);
         self.postgres.timeout = limit;
         let rows = self.postgres.rows(sql).await;
         self.postgres.timeout = usual;
         if begun.elapsed() >= limit {
-            self.patience.0 = Some((PATIENCE_MAX.min(limit * 2), Instant::now()));
+            self.scan_timeout.0 = Some((SCAN_TIMEOUT_MAX.min(limit * 2), Instant::now()));
         }
         rows
     }

@@ -13,7 +13,7 @@ use crate::ledger::Ledger;
 use crate::queue::Outcome;
 
 /// What the checker knows about a SQL transaction.
-pub(super) struct Known {
+pub(super) struct TrackedTransaction {
     pub transaction: Transaction,
     /// The commits that were visible at its last `emit`.
     pub saw: Vec<usize>,
@@ -90,7 +90,7 @@ impl Cluster {
     pub(super) fn execute(
         &mut self,
         batch: &Batch,
-        known: &[Known],
+        known: &[TrackedTransaction],
         database: &Database,
     ) -> Verdict<Outcome> {
         if !batch.follows(Some(&self.ledger)) {
