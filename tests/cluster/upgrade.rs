@@ -170,3 +170,17 @@ fn a_new_cluster_has_nothing_to_finalize_if_a_node_starts_late() {
     nodes.start_node(3);
     reaches(&nodes, FINAL);
 }
+
+/// A backup's steps have deadlines of 200 ms, and it gives up if one is refused for good.
+#[test]
+fn a_group_that_is_about_to_follow_the_rules_does_not_ask_for_an_upgrade() {
+    allow_elections();
+    let mut nodes = Nodes::prepare(|text| {
+        let text = text.replace("# request_ms = 10000", "request_ms = 1000");
+        text.replace("# txn_ms = 5000", "txn_ms = 1000")
+    });
+    nodes.failpoint_of_all = Some("rules-unlogged");
+    nodes.start_all();
+    let said = format!("{:?}", nodes.client(1).call(&["XPROMOTE", "stream"]));
+    assert!(said.contains("TRYAGAIN"), "{said}");
+}

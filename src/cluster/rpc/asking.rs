@@ -174,10 +174,9 @@ impl Router {
                 }
             };
             let is_overdue = Instant::now() >= deadline;
-            let hint = match GroupError::from(failure) {
+            let hint = match self.error_of(failure, ask, limit).await {
                 GroupError::Busy if open.is_none() && is_overdue => return Err(RouteError::Busy),
                 GroupError::Busy => Some(target),
-                GroupError::NotFinal if !is_overdue && self.follows_soon(ask, limit).await => Some(target),
                 error @ (GroupError::NotFinal | GroupError::NoRoom(_)) => {
                     return Err(RouteError::refused(open.is_some(), &error));
                 }
@@ -205,6 +204,14 @@ impl Router {
         // The writes of several callers are tried again one by one, and counted then.
         self.abandoned().add(callers.only().is_some().into());
         Err(RouteError::after(open, ABANDONED.into()))
+    }
+
+    /// A group that is about to follow the cluster's rules is only busy. Even after the deadline, that must not look like a lasting refusal.
+    async fn error_of(&self, failure: Failure, ask: &PeerRequest, limit: Instant) -> GroupError {
+        match GroupError::from(failure) {
+            GroupError::NotFinal if self.follows_soon(ask, limit).await => GroupError::Busy,
+            error => error,
+        }
     }
 
     /// Why a try got no answer in time.

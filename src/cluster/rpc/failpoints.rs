@@ -85,6 +85,12 @@ fn never_ends_loading() -> bool {
     false
 }
 
+/// The moment in which a group's leader has yet to log the cluster's rules doesn't end.
+pub(crate) fn delays_rules() -> bool {
+    fail_point!("rules-unlogged", |_| true);
+    false
+}
+
 /// Test builds only: ends the process when the messages sent so far have had time to arrive.
 #[allow(dead_code, reason = "called from failpoints, which most builds leave out")]
 pub(crate) fn die_after_delivery(point: &'static str) {

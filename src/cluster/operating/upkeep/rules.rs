@@ -14,6 +14,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::rpc::agreed::{Agreed, HOME};
+use crate::rpc::failpoints;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::Release;
 use crate::rpc::router::Router;
@@ -55,7 +56,7 @@ impl Raising {
         }
         // If this program is too old for the cluster, a log entry will tell it.
         let rules = self.agreed.get().min(Rules::newest());
-        if !group.is_leader() || group.peek(Machine::rules) >= rules {
+        if !group.is_leader() || group.peek(Machine::rules) >= rules || failpoints::delays_rules() {
             return;
         }
         let now = Instant::now();
