@@ -39,6 +39,7 @@
 // A session's future contains all futures down to the Raft core. Proving that it is `Send` exceeds the default limit of 128.
 #![recursion_limit = "256"]
 
+pub mod findings;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod health;
@@ -48,7 +49,7 @@ mod rpc;
 mod serving;
 mod settings;
 
-pub use health::{Cause, Finding, Sickness};
+pub use health::{ArchiveStatus, Cause, DiskStatus, Finding, MemoryStatus, Report, SickStatus, Sickness};
 pub use node::Node;
 pub use operating::feeds::{Feeds, new_feed};
 pub use operating::joining::error::JoinError;

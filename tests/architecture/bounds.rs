@@ -87,6 +87,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     // How much of one thing is shown to people.
     ("base/limits.rs", "LISTED_ROWS_MAX LISTED_WAITS_MAX LISTED_KEY_BYTES_MAX SLOWLOG_ARGS_MAX SLOWLOG_ARG_BYTES_MAX SENT_MAX"),
     ("cluster/operating/status/diagnosis.rs", "NAMES_MAX"),
+    ("cluster/findings/words.rs", "NAMES_MAX"),
     ("gateway/access/refusals.rs", "NAME_BYTES_MAX"),
     ("gateway/observe/audit/mod.rs", "CHARS_MAX"),
     ("gateway/observe/breakdown.rs", "PARTS_MAX NAMED_MAX"),

@@ -19,6 +19,7 @@ const ALLOWED: &[(&str, usize)] = &[
     ("cluster/rpc/messages.rs", 1),
     // Chooses the advice for a text that has come through the admin API.
     ("cluster/operating/status/diagnosis.rs", 1),
+    ("cluster/findings/words.rs", 1),
     // Chooses between two of memcached's wordings.
     ("gateway/memcached/text/meta.rs", 1),
 ];

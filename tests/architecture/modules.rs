@@ -11,6 +11,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
         &[
             "settings",
             "health",
+            "findings",
             "rpc",
             "serving/sketch",
             "serving/memory",

@@ -11,6 +11,8 @@
 mod delays;
 mod finding;
 mod pauses;
+mod report;
+mod sick_status;
 mod verdict;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -24,6 +26,8 @@ use tokio::time::Instant;
 pub(crate) use self::delays::{Delay, Delays, Slowness};
 pub use self::finding::Finding;
 pub(crate) use self::pauses::Pauses;
+pub use self::report::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
+pub use self::sick_status::SickStatus;
 pub use self::verdict::{Cause, Sickness};
 use self::verdict::{Figures, Observations, RESTARTS, Verdict, judge};
 use quorate_base::{Millis, Mutant, NodeId, mutant};
