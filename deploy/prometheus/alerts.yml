@@ -53,6 +53,42 @@ groups:
           description: "The other nodes do its work if they can, and the cluster survives one failure fewer. Stop no other node."
           runbook: docs/runbook.md#a-node-is-sick
 
+      - alert: QuorateWouldNotStart
+        expr: max by (job, culprit) (quorate_finding{cause="would_not_start"}) == 1
+        for: 5m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.culprit }} would not start again with all its data"
+          description: "A file that it reads at its start is missing or wrong. `quorate status` names it. Don't stop the node."
+          runbook: docs/findings.md#causes
+
+      # These two take each finding whose cause has no alert of its own.
+      - alert: QuorateDanger
+        expr: >-
+          max by (job, cause, culprit) (quorate_finding{severity="danger",
+          cause!~"silent|halted|disk_full|certificate_expired|would_not_start|disk_stalled|cut_off|crash_loop|flapping"}) == 1
+        for: 15m
+        labels:
+          severity: page
+        annotations:
+          summary: "{{ $labels.culprit }} takes no part in quorums: {{ $labels.cause }}"
+          description: "The cluster survives one failure fewer. `quorate status` says what to do. Stop no other node."
+          runbook: docs/findings.md#causes
+
+      - alert: QuorateWarning
+        expr: >-
+          max by (job, cause, culprit) (quorate_finding{severity="warning",
+          cause!~"throttled|disk_slow|network_slow|recovering|link_relayed|memory_low|disk_low|unarchived|certificate_expires",
+          cause!~"clock_off|log_time_ahead|slow_syncs|slow_round_trips|replies_unread"}) == 1
+        for: 15m
+        labels:
+          severity: ticket
+        annotations:
+          summary: "{{ $labels.culprit }}: {{ $labels.cause }}"
+          description: "`quorate status` says what is wrong, and what to do."
+          runbook: docs/findings.md#causes
+
       - alert: QuorateDiskStalled
         expr: quorate_disk_stalled_seconds > 10
         labels:
@@ -148,12 +184,12 @@ groups:
           runbook: docs/disk.md#which-node-is-full
 
       - alert: QuorateDiskNearlyFull
-        expr: quorate_disk_free_bytes < 2 * quorate_disk_reserve_bytes
+        expr: max by (job, culprit) (quorate_finding{cause="disk_low"}) == 1
         for: 10m
         labels:
           severity: ticket
         annotations:
-          summary: "The disk of {{ $labels.instance }} has {{ $value | humanize1024 }}B free"
+          summary: "The disk of {{ $labels.culprit }} is nearly full"
           description: "Writes are refused when less than quorate_disk_reserve_bytes are free, and the disk is close to that."
           runbook: docs/planning.md#disk-space
 
@@ -181,13 +217,13 @@ groups:
           runbook: docs/retries.md#sessions
 
       - alert: QuorateMemoryNearlyFull
-        expr: process_resident_memory_bytes > 0.9 * (quorate_machine_memory_bytes > 0)
+        expr: max by (job, culprit) (quorate_finding{cause="memory_low"}) == 1
         for: 10m
         labels:
           severity: ticket
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanize1024 }}B, over 90% of its machine's memory"
-          description: "The node will soon refuse writes or evict keys, or be OOM-killed."
+          summary: "Keys that may not be evicted take 90% of the memory of {{ $labels.culprit }}"
+          description: "The cluster will soon refuse writes."
           runbook: docs/planning.md#memory
 
       - alert: QuorateReplicaBehind

@@ -341,4 +341,16 @@ with_faults_of_transactions! {
     SickNodesStayReady "sick-nodes-stay-ready" "P21" Nodes;
     /// A node counts as sick although its peers are just as slow.
     SickWithoutComparison "sick-without-comparison" "P21" Nodes;
+    /// A node that keeps dropping out isn't sick.
+    FlappingNodesLead "flapping-nodes-lead" "P21" Nodes;
+    /// A node leads however far it is from a quorum.
+    FarNodesLead "far-nodes-lead" "P21" Nodes;
+    /// A node holds read leases however far it is from the leader.
+    FarNodesHoldLeases "far-nodes-hold-leases" "P21" Nodes;
+    /// A group keeps its replicas although most of them are on sick nodes.
+    SickNodesKeepReplicas "sick-nodes-keep-replicas" "P21" Nodes;
+    /// A node may be stopped although its groups then need one that isn't fit.
+    UnfitNodesCount "unfit-nodes-count" "P30" Nodes;
+    /// A node may be stopped although it relays a link that a quorum needs.
+    RelaysMayStop "relays-may-stop" "P30" Nodes;
 }

@@ -35,7 +35,10 @@ enum Check {
     Started,
     /// Readiness: clients can use at least half of the shards through the node.
     Ready,
-    /// Rolling restart: it is safe to start or stop the next node. This one is ready and caught up, or can't be until others start.
+    /// This node may be stopped now: all groups keep their quorums, and it would start again.
+    Stop,
+    /// Rolling restart: it is safe to start or stop the next node. This one has caught up and any other may be stopped, or others have
+    /// yet to start.
     Next,
     /// Readiness for Kubernetes: the node is ready, and has caught up with its groups since it started.
     CaughtUp,
@@ -47,6 +50,7 @@ impl Check {
             Check::Live => "/health/live",
             Check::Started => "/health/started",
             Check::Ready => "/health/ready",
+            Check::Stop => "/health/stop",
             Check::Next => "/health/next",
             Check::CaughtUp => "/health/caught-up",
         }

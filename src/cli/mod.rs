@@ -127,9 +127,13 @@ enum Command {
     Status(status::StatusOptions),
     /// List the cluster's nodes, remove (decommission) one, or cancel a removal.
     ///
-    /// Exit code when listing: 0 if all nodes are up, 1 if one doesn't answer, 3 if all are up and one is being removed. For a change: 1 if
-    /// it is refused.
+    /// Exit code when listing: 0 if all nodes are up, 1 if one doesn't answer or has a finding that is worse than a warning, 3 if
+    /// all are up and one is being removed. For a change: 1 if it is refused.
     Nodes(map::nodes::NodesOptions),
+    /// List each group's leader, and why it is there.
+    ///
+    /// Exit code: 0 if all groups have leaders, else 1.
+    Leaders(map::ListOptions),
     /// List replica moves and slot migrations with what they are waiting for, or cancel one.
     ///
     /// Exit code when listing: 0 if nothing is planned, 3 if something is, 1 if no node answers. For `cancel`: 1 if it is refused.
@@ -280,6 +284,7 @@ pub fn main() -> ExitCode {
         Command::Recover(options) => recover::run(&options),
         Command::Status(options) => status::run(&options),
         Command::Nodes(options) => map::nodes::run(&options),
+        Command::Leaders(options) => map::leaders::run(&options),
         Command::Plan(options) => map::plan::run(&options),
         Command::Replicas(options) => map::replicas::run(&options),
         Command::Shards(options) => map::shards::run(&options),

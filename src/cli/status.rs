@@ -1,10 +1,10 @@
 //! `quorate status`: asks every node for its status and prints what is wrong, then tables of nodes, groups and shards, then what is under way.
 
+mod facts;
 mod others;
 mod removed;
 mod settings;
 mod shards;
-mod signs;
 mod under_way;
 
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::cluster::{Fault, Signs, problems, survival};
+use quorate::cluster::findings::{NodeVerdict, Verdict, survival, verdict};
 use redis_protocol::resp2::types::BytesFrame;
 use serde_json::Value;
 
@@ -52,8 +52,7 @@ pub struct StatusOptions {
     all: bool,
 }
 
-/// Prints the status, with `--watch` again and again. Exit code 1 if a node of the cluster doesn't answer or a group has no leader, 2 if
-/// the config file is wrong.
+/// Prints the status, with `--watch` again and again. Exit code 1 if a finding is worse than a warning, 2 if the config file is wrong.
 pub fn run(options: &StatusOptions) -> ExitCode {
     let named = options.nodes.or(&options.addresses);
     let nodes = match named.nodes() {
@@ -82,19 +81,19 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         if !options.json {
             notes.extend(runtime.block_on(others::add(&nodes, &mut answers)));
         }
-        let signs = signs::signs(&answers);
+        let verdict = verdict(&facts::gather(&answers, &nodes.addresses, &nodes.ids));
         let text = if options.json {
             objects(&answers)
         } else {
             let rows_max = (is_terminal && !options.all).then_some(ROWS_MAX);
-            notes.extend(survives(&answers));
+            notes.extend(survives(&answers, &verdict).into_iter().chain(zones(&verdict)));
             let notes = match notes.join("\n") {
                 none if none.is_empty() => none,
                 lines => format!("\n{lines}\n"),
             };
             let under_way = runtime.block_on(under_way::ask(&nodes, &answers));
-            troubles(&answers, &signs)
-                + &tables(&answers, rows_max)
+            troubles(&answers, &verdict)
+                + &tables(&answers, &verdict, rows_max)
                 + &settings::text(&answers)
                 + &under_way
                 + &notes
@@ -104,24 +103,21 @@ pub fn run(options: &StatusOptions) -> ExitCode {
             let whys = answers.iter().filter_map(|(_, answer)| answer.as_ref().err());
             out::error(format_args!("no usable node. {}", named.advice(whys)));
         }
-        let healthy = answers.iter().all(|(_, answer)| answer.is_ok())
-            && signs.lost.is_empty()
-            && !hangs(&answers)
-            && !signs::lacks_replicas(&signs)
-            && signs::missing_newcomers(&answers).is_empty();
         match printed {
             Some(true) if options.watch => std::thread::sleep(EVERY),
             Some(false) => return ExitCode::FAILURE,
-            _ if healthy => return ExitCode::SUCCESS,
+            _ if verdict.is_safe() => return ExitCode::SUCCESS,
             _ => return ExitCode::FAILURE,
         }
     }
 }
 
-/// Asks all nodes, and once more if a group has no leader: most elections are over within a second.
+/// Asks all nodes, and once more if a group has no leader or a node seems isolated: most elections are over within a second, and so is the
+/// renewal of a link.
 async fn ask(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
     let answers = ask_once(nodes).await;
-    if leaderless(&answers).is_empty() {
+    let found = verdict(&facts::gather(&answers, &nodes.addresses, &nodes.ids)).findings;
+    if leaderless(&answers).is_empty() && found.iter().all(|finding| finding.cause != "isolated") {
         return answers;
     }
     tokio::time::sleep(ELECTION).await;
@@ -137,12 +133,25 @@ async fn ask_once(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
     join_all(asked).await
 }
 
-/// How many failures the cluster can survive, as the node says that sees it worst. Nodes of an older release don't tell it.
-fn survives(answers: &Answers) -> Option<String> {
+/// How many failures the cluster can survive. Nodes of 0.3.0 don't tell their voters, so the one that sees it worst counts then.
+fn survives(answers: &Answers, verdict: &Verdict) -> Option<String> {
     let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
     let told = there.filter_map(|status| status["survives"].as_u64().zip(status["replication"].as_u64()));
-    told.min()
-        .map(|(survives, replicas)| survival(replicas, survives))
+    let (worst, replicas) = told.min()?;
+    Some(survival(
+        replicas,
+        verdict.survives.map_or(worst, |count| count as u64),
+    ))
+}
+
+/// Which zones the cluster can do without, if it has several.
+fn zones(verdict: &Verdict) -> Option<String> {
+    let needed = verdict.zones.iter().filter(|(_, why)| why.is_some());
+    let needed: Vec<&str> = needed.map(|(zone, _)| zone.as_str()).collect();
+    (verdict.zones.len() > 1 && verdict.survives.is_some()).then(|| match &needed[..] {
+        [] => "It can lose any one zone right now.".into(),
+        needed => format!("It can't lose zone {} right now.", needed.join(" or ")),
+    })
 }
 
 /// One JSON object a line for each node that answers.
@@ -161,8 +170,8 @@ fn objects(answers: &Answers) -> String {
 }
 
 /// What is wrong, the worst first, with what to do about it. Empty if nothing is wrong, or if no node answers, which the table shows.
-fn troubles(answers: &Answers, signs: &Signs) -> String {
-    let problems = problems(signs);
+fn troubles(answers: &Answers, verdict: &Verdict) -> String {
+    let problems = &verdict.findings;
     let Some(worst) = problems.first() else {
         return String::new();
     };
@@ -200,19 +209,6 @@ fn of_cluster(status: Value, name: Option<&str>) -> Result<Value, String> {
         ));
     }
     Ok(status)
-}
-
-/// Whether a group can't commit, because half of its replicas or more are on hung disks. It may still have a leader.
-fn hangs(answers: &Answers) -> bool {
-    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let findings = there.flat_map(signs::findings_of);
-    let hung: Vec<u64> = findings
-        .filter(|it| it.cause == "disk_stalled" && !it.recovering)
-        .map(|it| it.node)
-        .collect();
-    groups(answers)
-        .values()
-        .any(|replicas| 2 * replicas.iter().filter(|(node, _)| hung.contains(node)).count() >= replicas.len())
 }
 
 fn is_about_rights(why: &str) -> bool {
@@ -254,41 +250,21 @@ fn leaderless(answers: &Answers) -> Vec<String> {
         .collect()
 }
 
-/// What is wrong with a node that answers.
-pub fn ailments(status: &Value) -> Vec<String> {
-    let mut wrong = Vec::new();
-    let mut findings = signs::findings_of(status).into_iter();
-    if let Some(own) = findings.find(|it| status["node"] == it.node && it.peer.is_none()) {
-        wrong.push(if own.recovering { "RECOVERING" } else { "SICK" }.to_string());
-        wrong.extend(own.drained.then(|| "DRAINED".to_string()));
-    }
-    if status["refilling"] == true {
-        wrong.push("REFILLING".to_string());
-    }
-    if status["disk"]["refuses"] == true {
-        wrong.push("DISK FULL".into());
-    }
-    if status["memory"]["full"] == true {
-        wrong.push("MEMORY FULL".into());
-    }
-    if let Some(by) = status["clock_off_s"].as_i64() {
-        wrong.push(format!("CLOCK OFF BY {by} s"));
-    }
-    let expires = status["certificate_expires_s"].as_i64();
-    match expires.and_then(Fault::of_certificate) {
-        Some(Fault::CertificateExpired) => wrong.push("CERTIFICATE EXPIRED".into()),
-        Some(_) => wrong.push("CERTIFICATE EXPIRES SOON".into()),
-        None => {}
-    }
-    wrong
+/// A label of a node, except for its unit.
+pub fn in_capitals(label: &str) -> String {
+    let (words, unit) = label
+        .strip_suffix(" s")
+        .map_or((label, ""), |words| (words, " s"));
+    words.to_uppercase() + unit
 }
 
-fn state(status: &Value) -> String {
-    let wrong = ailments(status);
-    if wrong.is_empty() {
+fn state(node: Option<&NodeVerdict>) -> String {
+    let labels = node.iter().flat_map(|node| &node.labels);
+    let labels: Vec<String> = labels.map(|label| in_capitals(label)).collect();
+    if labels.is_empty() {
         return "ok".into();
     }
-    wrong.join(", ")
+    labels.join(", ")
 }
 
 /// Bytes in the largest unit that leaves a whole number.
@@ -314,8 +290,8 @@ fn latency(micros: &Value) -> String {
 }
 
 /// `rows_max`: for each table of groups and shards, so that all fit on a screen.
-fn tables(answers: &Answers, rows_max: Option<usize>) -> String {
-    let nodes = nodes_table(answers);
+fn tables(answers: &Answers, verdict: &Verdict, rows_max: Option<usize>) -> String {
+    let nodes = nodes_table(answers, verdict);
     match answers.iter().find_map(|(_, answer)| answer.as_ref().ok()) {
         None => nodes.to_string(),
         Some(status) => {
@@ -325,7 +301,7 @@ fn tables(answers: &Answers, rows_max: Option<usize>) -> String {
     }
 }
 
-fn nodes_table(answers: &Answers) -> Table {
+fn nodes_table(answers: &Answers, verdict: &Verdict) -> Table {
     let header = [
         "node",
         "address",
@@ -336,6 +312,7 @@ fn nodes_table(answers: &Answers) -> Table {
         "memory",
         "disk free",
         "cluster",
+        "may stop",
         "state",
     ];
     let mut table = Table::new(&header, &[4, 5, 6, 7]);
@@ -349,6 +326,12 @@ fn nodes_table(answers: &Answers) -> Table {
                 table.row(cells.chain([why.clone()]).collect());
                 continue;
             }
+        };
+        let judged = status["node"].as_u64().and_then(|id| verdict.nodes.get(&id));
+        let may_stop = match verdict.survives.and(judged) {
+            Some(node) if node.why_keep.is_some() => "no",
+            Some(_) => "yes",
+            None => "?",
         };
         let linked = status["connected"].as_array().into_iter().flatten();
         let linked: Vec<String> = linked.map(ToString::to_string).collect();
@@ -367,7 +350,8 @@ fn nodes_table(answers: &Answers) -> Table {
             size(&status["disk"]["free"]),
             // Enough to tell clusters apart.
             word(&status["cluster_id"]).chars().take(8).collect(),
-            state(status),
+            may_stop.into(),
+            state(judged),
         ]);
     }
     table
@@ -430,28 +414,6 @@ mod tests {
     }
 
     #[test]
-    fn a_hung_disk_is_a_failure_unless_the_others_are_a_quorum() {
-        let finding = json!({"node": 1, "cause": "disk_stalled", "recovering": false, "drained": false, "what": "", "look": ""});
-        let answers = [1, 2, 3].map(|node| {
-            let status = json!({"node": node, "groups": [{"group": "shard-0"}], "findings": [finding]});
-            (String::new(), Ok(status))
-        });
-        assert!(hangs(&answers[..1]) && !hangs(&answers));
-    }
-
-    #[test]
-    fn a_full_disk_and_full_memory_are_shown() {
-        let status = json!({"refilling": false, "disk": {"refuses": true}, "memory": {"full": true}, "clock_off_s": null});
-        assert_eq!(state(&status), "DISK FULL, MEMORY FULL");
-        assert_eq!(state(&json!({"clock_off_s": 5})), "CLOCK OFF BY 5 s");
-        assert_eq!(
-            state(&json!({"certificate_expires_s": -5})),
-            "CERTIFICATE EXPIRED"
-        );
-        assert_eq!(state(&json!({"refilling": false})), "ok");
-    }
-
-    #[test]
     fn sizes_are_short() {
         let sizes = [
             json!(0),
@@ -481,7 +443,7 @@ mod tests {
             ["group", "shard-09", "shard-00", "shard-01", "9"],
             "{short}"
         );
-        let said = troubles(&answers, &signs::signs(&answers));
+        let said = troubles(&answers, &verdict(&facts::gather(&answers, &[], &[])));
         assert!(said.starts_with("No leader for shard-09"), "{said}");
     }
 

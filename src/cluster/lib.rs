@@ -3,6 +3,7 @@
 //! | folder | what it has |
 //! |---|---|
 //! | `settings.rs`, `health/` | what `CONFIG SET` changes, and which nodes and links are sick |
+//! | `findings/` | what is wrong with the cluster, and which nodes it can use or spare |
 //! | `rpc/` | messages between nodes, and the way to a group's leader |
 //! | `serving/` | all that a client's request meets. Begin at `serving/execute/mod.rs` |
 //! | `operating/` | all that keeps the cluster running: starts, joins, moves, backups, status |
@@ -49,12 +50,13 @@ mod rpc;
 mod serving;
 mod settings;
 
-pub use health::{ArchiveStatus, Cause, DiskStatus, Finding, MemoryStatus, Report, SickStatus, Sickness};
+pub use health::{ArchiveStatus, Cause, DiskStatus, MemoryStatus, Report, SickStatus, Sickness};
 pub use node::Node;
 pub use operating::feeds::{Feeds, new_feed};
 pub use operating::joining::error::JoinError;
 pub use operating::joining::newcomer::{join, look_for_cluster};
 pub use operating::joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
+pub use operating::map::leaders::LeaderRow;
 pub use operating::map::shards::{Giving, ShardRow, SlotsRow};
 pub use operating::map::topology::{Routes, ShownNode, Topology};
 pub use operating::map::view::{NodeRow, PlanRow, Presence, Reason};
@@ -67,9 +69,6 @@ pub use operating::start::env::{Env, OpenDisk};
 pub use operating::start::join::listening_time;
 pub use operating::start::salvage::{SalvageError, Salvaged, salvage};
 pub use operating::start::{NodeOptions, StartError, caught_up, newest_rules, start};
-pub use operating::status::diagnosis::{
-    Fault, FullGroup, LostGroup, Problem, Severity, Signs, headline, problems, survival,
-};
 pub use operating::status::figures::Saved;
 pub use operating::status::measured::{LogFigures, Moves, ReplicaFigures, ShardFigures};
 pub use operating::status::readiness::Readiness;

@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::map::MapChange;
+use super::map::{MapChange, Why};
 use super::{Body, Command, Condition, Request, RequestOption, SlotStep};
 use crate::Yield;
 use quorate_base::{RetryReason, version};
@@ -156,6 +156,10 @@ impl Rules {
     pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
     /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const LEDGERS: Rules = Rules::RELEASE_0_4;
+    /// All nodes place leaders by zones and distances. An older one would hand them back. Of the same release as [`Rules::RELEASE_0_4`].
+    pub const MEASURED_LEADERS: Rules = Rules::RELEASE_0_4;
+    /// [`Why::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
+    pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_4;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -224,6 +228,7 @@ impl Request {
             Body::StageBatch(..) => return Rules::NUMBERED_BATCHES,
             Body::Map(change) if matches!(**change, MapChange::Replicas(_)) => return Rules::REPLICAS,
             Body::Map(change) if matches!(**change, MapChange::Emptied(..)) => return Rules::NEW_NONCES,
+            Body::Map(change) if begins_sick_move(change) => return Rules::SICK_MOVES,
             Body::Map(_) | Body::Users(_) if self.id.is_some() => return Rules::NUMBERED_CHANGES,
             _ => return Rules::FIRST,
         };
@@ -251,6 +256,14 @@ impl Request {
             .chain(options)
             .max()
             .unwrap_or(Rules::FIRST)
+    }
+}
+
+fn begins_sick_move(change: &MapChange) -> bool {
+    match change {
+        MapChange::Begin(_, step) => step.why == Why::Sick,
+        MapChange::Planned(_, changes) => changes.iter().any(begins_sick_move),
+        _ => false,
     }
 }
 

@@ -7,18 +7,19 @@
 //! Whoever runs it logs the changes in their order, and asks again when the map has changed or nodes have come or gone. Changes are for the
 //! map that they were made from: if another change was logged meanwhile, ask again instead.
 //!
-//! **A plan ends**, as long as no node comes, goes or fills up, and no shard's size changes much ([`Sizes::learn`]), because each move
+//! **A plan ends**, as long as no node comes, goes, fills up or falls sick, and no shard's size changes much ([`Sizes::learn`]), because each move
 //! lowers the first of these numbers that it alters:
 //!
 //! 1. replicas that groups lack or have too many
 //! 2. replicas on nodes that are lost or leave
-//! 3. zones that groups could use but don't
-//! 4. the sum of the squares of the nodes' replicas
-//! 5. the sum of the squares of the nodes' data
+//! 3. replicas on sick nodes
+//! 4. zones that groups could use but don't
+//! 5. the sum of the squares of the nodes' replicas
+//! 6. the sum of the squares of the nodes' data
 //!
-//! There are two exceptions. Detours (`planner/balance.rs`) leave the fourth number as it is, to lower it by the next move. Exchanges
-//! (`planner/data.rs`) are two moves that lower the fifth number together, and leave the others as they are. An exchange begins only when
-//! no way is left to lower the fourth number, so neither takes back the other.
+//! There are two exceptions. Detours (`planner/balance.rs`) leave the fifth number as it is, to lower it by the next move. Exchanges
+//! (`planner/data.rs`) are two moves that lower the sixth number together, and leave the others as they are. An exchange begins only when
+//! no way is left to lower the fifth number, so neither takes back the other.
 
 mod balance;
 mod creating;
@@ -35,7 +36,8 @@ pub use data::Sizes;
 use sketch::{At, Sketch, Standing, exchange, is_shard};
 pub use waiting::{HeldUp, Waiting, waits};
 
-use quorate_base::{Millis, NodeId};
+use quorate_base::{Millis, Mutant, NodeId, mutant};
+use quorate_machine::Rules;
 use quorate_machine::map::{ClusterMap, MapChange, Move, Why};
 
 /// Moves towards one node at a time. A replica arrives as a snapshot, and is written to the disk that the node's other replicas sync their
@@ -49,6 +51,9 @@ const STEPS_MAX: usize = 500;
 /// Also when the node is full so long after the move began: another one may have space.
 const TIMEOUT_MS: Millis = 300_000;
 
+/// A group without a healthy majority leaves a node that has been sick for so long. That is longer than a brief sickness and its probation.
+const SICK_MS: Millis = 20_000;
+
 /// What the planner knows besides the map.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Seen {
@@ -56,6 +61,8 @@ pub struct Seen {
     pub now: Millis,
     /// Nodes that are not seen now, and since when, by replicated time.
     pub away: BTreeMap<NodeId, Millis>,
+    /// Nodes that are sick or recovering, and since when. They get no replicas.
+    pub sick: BTreeMap<NodeId, Millis>,
     /// A node that is away for so long is lost: other nodes get its replicas. `None`: never.
     pub replace_after_ms: Option<u64>,
     /// Nodes whose disk or memory is too full for more replicas.
@@ -78,6 +85,14 @@ impl Seen {
     fn is_lost(&self, node: NodeId) -> bool {
         let away = self.away_ms(node);
         away.is_some_and(|away| self.replace_after_ms.is_some_and(|after| away >= after))
+    }
+
+    fn is_long_sick(&self, map: &ClusterMap, node: NodeId) -> bool {
+        let since = self
+            .sick
+            .get(&node)
+            .filter(|_| Rules::from(map.version) >= Rules::SICK_MOVES);
+        since.is_some_and(|since| self.now >= since + SICK_MS) && !mutant::is(Mutant::SickNodesKeepReplicas)
     }
 
     /// Whether a move waits for its new node in vain.

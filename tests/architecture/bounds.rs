@@ -73,7 +73,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     // How often one thing is tried or waited for.
     ("base/backoff.rs", "SKIPPED_MAX"),
     ("cluster/serving/execute/watching.rs", "UNUSED_MAX"),
-    ("cluster/health/mod.rs", "MISSES_MAX"),
+    ("cluster/health/peers.rs", "MISSES_MAX TRIPS_MAX"),
     ("cluster/rpc/search.rs", "HINTS_MAX"),
     ("cluster/operating/start/mod.rs", "RULES_WAITS_MAX"),
     ("cluster/operating/upkeep/slots/mover.rs", "COPIES_MAX"),
@@ -86,7 +86,6 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("txn/scheduler/job.rs", "SKIPS_MAX CHECKS_MAX"),
     // How much of one thing is shown to people.
     ("base/limits.rs", "LISTED_ROWS_MAX LISTED_WAITS_MAX LISTED_KEY_BYTES_MAX SLOWLOG_ARGS_MAX SLOWLOG_ARG_BYTES_MAX SENT_MAX"),
-    ("cluster/operating/status/diagnosis.rs", "NAMES_MAX"),
     ("cluster/findings/words.rs", "NAMES_MAX"),
     ("gateway/access/refusals.rs", "NAME_BYTES_MAX"),
     ("gateway/observe/audit/mod.rs", "CHARS_MAX"),

@@ -18,7 +18,6 @@ const ALLOWED: &[(&str, usize)] = &[
     // Decodes `Failure::NoRoom`, beside where it is encoded.
     ("cluster/rpc/messages.rs", 1),
     // Chooses the advice for a text that has come through the admin API.
-    ("cluster/operating/status/diagnosis.rs", 1),
     ("cluster/findings/words.rs", 1),
     // Chooses between two of memcached's wordings.
     ("gateway/memcached/text/meta.rs", 1),

@@ -63,6 +63,7 @@ def a_healthy_cluster_is_shown_with_all_nodes_and_groups(page):
     page.says("All nodes answer, and all groups have leaders")
     rows = page.browser.run("return [...document.querySelectorAll('#nodes tbody tr')].map(row => row.cells[1].innerText)")
     assert rows == ["up"] * 3, rows
+    wait_until("each node may stop", lambda: may_stop(page) == ["yes"] * 3, 30)
     groups = page.browser.text("#groups tbody")
     assert "shard-3" in groups and "coordinator-0" in groups, groups
     assert "3 of 3" in page.browser.text("#live"), page.browser.text("#overview")
@@ -74,7 +75,7 @@ def charts_have_axes_and_the_load_of_other_nodes(page):
     def is_shown():
         for _ in range(50):
             client.get("k")
-        return page.browser.text("#nodes tbody tr:nth-child(2) td:nth-of-type(3)").endswith("s")
+        return page.browser.text("#nodes tbody tr:nth-child(2) td:nth-of-type(4)").endswith("s")
 
     wait_until("node 2 has a latency", is_shown, 30)
     assert page.browser.run("return document.querySelector('#latency path.node-2').getAttribute('d')")
@@ -89,6 +90,19 @@ def survivable_failures_and_stuck_transactions_are_shown(page):
     for survives, words in ((2, "2 failures"), (0, "no failure"), (None, "unknown")):
         tile, stuck = page.browser.run(shown, {"survives": survives}, [3, 4000])
         assert words in tile and "t4000" in stuck and "t3" not in stuck, (tile, stuck)
+
+
+def zones_and_a_standbys_lag_are_shown(page):
+    shown = """show({...known, status: arguments[0]});
+        return ["zones", "standby"].map(id => document.getElementById(id)).map(part => part.hidden ? null : part.innerText);"""
+    assert page.browser.run(shown, {"verdict": {"zones": {"a": None}}}) == [None, None]
+    assert "any zone" in page.browser.run(shown, {"verdict": {"zones": {"a": None, "b": None, "c": None}}})[0]
+    zones, standby = page.browser.run(shown, {"verdict": {"zones": {"a": "why", "b": None}}, "standby": {"source": "db1:7001", "lag_s": 7}})
+    assert "1 of 2 zones" in zones and "not a" in zones and "7 s behind" in standby and "db1:7001" in standby, (zones, standby)
+
+
+def may_stop(page):
+    return page.browser.run("return [...document.querySelectorAll('#nodes tbody tr')].map(row => row.cells[2].innerText)")
 
 
 def protected_and_evictable_memory_are_shown(page):
@@ -160,6 +174,7 @@ def a_killed_node_is_named(page):
     page.nodes.kill(3)
     page.says("No answer from node 3")
     wait_until("its row says so", lambda: "down" in page.browser.text("#nodes tbody tr:nth-child(3)"), 30)
+    assert all("since node 3 can't be counted on" in why for why in may_stop(page)[:2]), may_stop(page)
     page.save("one-node-away")
 
 
@@ -199,6 +214,7 @@ TESTS = [
     a_healthy_cluster_is_shown_with_all_nodes_and_groups,
     charts_have_axes_and_the_load_of_other_nodes,
     survivable_failures_and_stuck_transactions_are_shown,
+    zones_and_a_standbys_lag_are_shown,
     protected_and_evictable_memory_are_shown,
     names_of_keys_stay_text,
     the_page_fits_a_phone_and_the_dark,

@@ -150,6 +150,33 @@ def bad_figures_raise_alerts(_monitored):
     check_rules(test)
 
 
+def each_finding_raises_at_most_one_alert_from_all_nodes(_monitored):
+    alerts = {
+        ("danger", "would_not_start"): "WouldNotStart",
+        ("danger", "refilling"): "Danger",
+        ("warning", "zone_has_quorum"): "Warning",
+        ("warning", "archive_low"): "Warning",
+        ("warning", "memory_low"): "MemoryNearlyFull",
+        ("warning", "disk_low"): "DiskNearlyFull",
+        # Their alerts go by other metrics.
+        ("danger", "silent"): None,
+        ("warning", "clock_off"): None,
+    }
+    series = [
+        f'quorate_finding{{job="{cause}",instance="{node}",severity="{severity}",cause="{cause}",culprit="node 3"}}'
+        for severity, cause in alerts
+        for node in (1, 2)
+    ]
+    expected = [{"labels": f'{{alertname="Quorate{alert}",job="{cause}"}}', "value": 1} for (_, cause), alert in alerts.items() if alert]
+    firing = 'count by (alertname, job) (ALERTS{alertstate="firing"})'
+    test = {
+        "interval": "1m",
+        "input_series": [{"series": name, "values": "1x20"} for name in series],
+        "promql_expr_test": [{"expr": firing, "eval_time": "20m", "exp_samples": expected}],
+    }
+    check_rules(test)
+
+
 def only_a_cluster_without_any_backup_misses_one(_monitored: Monitored) -> None:
     restarted = "1x120 stale _x2 1x60"
     series = {
@@ -278,6 +305,7 @@ def a_dead_node_raises_alerts(monitored):
 TESTS = (
     promtool_accepts_config_and_rules,
     bad_figures_raise_alerts,
+    each_finding_raises_at_most_one_alert_from_all_nodes,
     only_a_cluster_without_any_backup_misses_one,
     relays_raise_one_alert_for_each_name,
     all_nodes_are_scraped,

@@ -157,7 +157,7 @@ fn a_node_without_a_quorum_is_not_ready_and_names_no_leader() {
     nodes.kill(1);
     eventually("the other two nodes lead all groups", SOON, || {
         let (code, text) = admin(&nodes, 2, "/health/ready");
-        (code == 200 && text.contains("not connected: node 1") && !text.contains("no leader")).then_some(())
+        (code == 200 && text.contains("No answer from node 1") && !text.contains("No leader")).then_some(())
     });
     nodes.kill(3);
     let lost = test_support::wait::now();
@@ -408,7 +408,7 @@ fn no_key_expires_early_when_a_leaders_clock_jumps_a_day_ahead() {
     let (code, text) = admin(&clocks.nodes, 1, "/health/ready");
     assert_eq!(code, 200, "the node still serves clients: {text}");
     assert!(
-        text.contains("clock is 86") && text.contains("s ahead of"),
+        text.contains("The clock of node 1 is 86") && text.contains("s ahead"),
         "{text}"
     );
     clocks.set(1, 0);

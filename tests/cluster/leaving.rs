@@ -134,7 +134,7 @@ fn the_other_nodes_stay_ready_when_one_stops() {
         terminate(&nodes, node);
         let (code, text) = eventually("another node misses it", ENDS, || {
             Some(admin(&nodes, node % 3 + 1, "/health/ready"))
-                .filter(|(_, text)| text.contains("not connected"))
+                .filter(|(_, text)| text.contains("No answer from"))
         });
         assert_eq!(code, 200, "{text}");
         nodes.wait_end(node, ENDS);

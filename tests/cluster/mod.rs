@@ -88,3 +88,4 @@ mod tracking;
 mod turns;
 mod upgrade;
 mod users;
+mod verdict;

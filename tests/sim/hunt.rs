@@ -131,6 +131,12 @@ hunts! {
         nil_unasked: 0, "XREAD has found nothing";
         refused_watch_forgotten: 0, "EXEC has run";
     }
+    OF_PLACEMENT {
+        far_nodes_lead: 0, "bad service";
+        far_nodes_hold_leases: 0, "bad service";
+        flapping_nodes_lead: 1, "bad service";
+        sick_nodes_keep_replicas: 2, "bad service";
+    }
     OF_REDELIVERY {
         loans_never_reclaimed: 0, "a popped job is lost";
         loans_never_confirmed: 0, "a popped element comes twice";
@@ -161,6 +167,10 @@ hunts! {
     OF_SKEW {
         ttls_by_gateway_clock: 0, "a TTL is too long";
         script_time_expires_keys: 0, "a TTL is too short";
+    }
+    OF_SPARING {
+        unfit_nodes_count: 0, "a quorum is lost";
+        relays_may_stop: 1, "a quorum is lost";
     }
     OF_STEPS {
         steps_unnumbered: 0, "not exactly once";

@@ -10,7 +10,7 @@ use crate::abandoned::Outage;
 use crate::availability::Incident;
 use crate::leases::Trial;
 use crate::shape::Lists;
-use crate::sick::Ailment;
+use crate::sick::{Ailment, Trouble};
 use crate::unpublished::Publisher;
 use crate::world::{ADMIN_PORT, CLIENT_PORT, NODES, PEER_PORT, address};
 
@@ -96,6 +96,10 @@ pub enum Scenario {
     Available(Incident),
     /// Partial faults stay, and the cluster has to work around them (`sick.rs`).
     Sick([Ailment; 2]),
+    /// Leaders and replicas have to find better places (`sick/placement.rs`).
+    Placement(Trouble),
+    /// In a cluster with these zones and faults, all is stopped that may be (`sick/sparing.rs`).
+    Sparing(&'static str, [Ailment; 2]),
     /// Single connections between nodes stall or break (`connections.rs`).
     Connections,
     /// All nodes read under leases, while faults last about as long as a lease (`leases.rs`).
@@ -138,6 +142,17 @@ pub enum Scenario {
     Spreading,
     /// The cluster chooses its number of shards (`sharding.rs`).
     Sharding,
+}
+
+impl Scenario {
+    /// The zone of each node, if they have any.
+    fn zones(self) -> &'static str {
+        match self {
+            Scenario::Placement(trouble) => trouble.zones(),
+            Scenario::Sparing(zones, _) => zones,
+            _ => "",
+        }
+    }
 }
 
 pub fn draw_reads(rng: &mut SmallRng) -> Reads {
@@ -434,7 +449,10 @@ impl Profile {
 pub fn config(profile: &Profile) -> Config {
     let nodes = profile.founders;
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
-    if !matches!(profile.scenario, Scenario::UsersCutOff | Scenario::Swarm { .. }) {
+    if !matches!(
+        profile.scenario,
+        Scenario::UsersCutOff | Scenario::Swarm { .. } | Scenario::Placement(Trouble::TwoSickNodes)
+    ) {
         config.cluster.replication = nodes.into();
     }
     config.cluster.coordinators = profile.coordinators;
@@ -451,7 +469,12 @@ pub fn config(profile: &Profile) -> Config {
     }
     if matches!(
         profile.scenario,
-        Scenario::Sick(_) | Scenario::Orchestrated | Scenario::Neighbours { .. } | Scenario::Sharding
+        Scenario::Sick(_)
+            | Scenario::Placement(_)
+            | Scenario::Sparing(..)
+            | Scenario::Orchestrated
+            | Scenario::Neighbours { .. }
+            | Scenario::Sharding
     ) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
@@ -485,7 +508,9 @@ pub fn config(profile: &Profile) -> Config {
         config.timeouts.election_min_ms = 1500;
         config.timeouts.election_max_ms = 2000;
     }
+    let mut zones = profile.scenario.zones().chars();
     for node in &mut config.nodes {
+        node.zone = zones.next().map(String::from);
         node.client = address(node.id, CLIENT_PORT);
         node.peer = address(node.id, PEER_PORT);
         node.admin = address(node.id, ADMIN_PORT);

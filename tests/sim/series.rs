@@ -275,6 +275,17 @@ series! {
         draw: Profile::draw_sick,
         events: ["recoveries from lasting faults", "txns committed"],
     }
+    /// Five seeds have each trouble.
+    OF_PLACEMENT: leaders_and_replicas_leave_far_and_sick_nodes_for_good {
+        seeds: 5,
+        draw: Profile::draw_placement,
+        events: ["leaders at rest"],
+    }
+    OF_SPARING: whatever_may_be_stopped_costs_no_quorum {
+        seeds: 4,
+        draw: Profile::draw_sparing,
+        events: ["nodes spared", "nodes kept"],
+    }
     /// Runs in which a link goes through a third node. These seeds have each scenario.
     OF_DETOURS: clusters_stay_consistent_while_links_take_detours {
         seeds: 3,

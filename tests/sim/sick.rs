@@ -6,6 +6,8 @@
 
 mod checker;
 mod faults;
+mod placement;
+mod sparing;
 mod watch;
 
 use std::time::Duration;
@@ -18,8 +20,9 @@ use rand::seq::SliceRandom;
 
 use self::checker::Truth;
 pub use self::faults::Ailment;
-use self::faults::{Fault, LIFE, PERIOD};
-use self::watch::{Subject, Watch};
+use self::faults::{DROPOUT, FLAP, Fault, LIFE, PERIOD};
+pub use self::placement::Trouble;
+use self::watch::{Kind, Subject, Watch};
 use crate::profile::{Profile, Scenario, draw_reads};
 use crate::shape::one_of;
 use crate::workload::Worker;
@@ -117,7 +120,7 @@ impl World<'_> {
     pub fn have_faults_stay(&mut self, ailments: [Ailment; 2]) {
         self.run_for(SETTLE);
         let mut watch = Watch::start(self);
-        watch.measure(self);
+        watch.measure(self, &[Kind::Read, Kind::Write, Kind::Transaction]);
         self.start_slow_workers();
         self.run_for(BEFORE);
         let (faults, struck) = (self.place(ailments), self.sim.elapsed());
@@ -192,7 +195,9 @@ impl World<'_> {
         [0, 1].map(|at| {
             let (ailment, (node, other)) = (ailments[at], ends[at]);
             let mut peers = match ailment {
-                Ailment::SlowNetwork => nodes.clone(),
+                Ailment::SlowNetwork | Ailment::Distant | Ailment::Isolated | Ailment::Flapping => {
+                    nodes.clone()
+                }
                 Ailment::SeveralLinks => nodes[..nodes.len() - 1].to_vec(),
                 _ if ailment.is_of_link() => vec![nodes[other]],
                 _ => Vec::new(),
@@ -203,7 +208,7 @@ impl World<'_> {
         })
     }
 
-    /// Keeps throttling and crashing nodes. Returns when they were crashed.
+    /// Keeps throttling nodes, crashing them, and cutting them off. Returns when they were crashed.
     fn endure(&mut self, faults: &[Fault], span: Duration) -> Vec<Duration> {
         let with = |ailment| {
             faults
@@ -219,6 +224,10 @@ impl World<'_> {
             if is_due {
                 crashes.push(self.sim.elapsed());
                 with(Ailment::CrashLoop).for_each(|node| self.crash(node));
+            }
+            let phase = self.sim.elapsed().as_millis() % FLAP.as_millis();
+            for fault in faults.iter().filter(|fault| fault.ailment == Ailment::Flapping) {
+                self.set_fault(fault, phase < DROPOUT.as_millis());
             }
             match with(Ailment::Throttled).next() {
                 Some(node) => self.with_paused(node, |world| world.run_for(2 * PERIOD / 3)),

@@ -191,7 +191,12 @@ impl World<'_> {
         if self.profile.feed {
             self.start_consumer(Rc::clone(&self.stop));
         }
-        if self.profile.detours && !matches!(self.profile.scenario, Scenario::Sick(_)) {
+        if self.profile.detours
+            && !matches!(
+                self.profile.scenario,
+                Scenario::Sick(_) | Scenario::Placement(_) | Scenario::Sparing(..)
+            )
+        {
             self.force_a_detour();
         }
         match self.profile.scenario {
@@ -214,6 +219,8 @@ impl World<'_> {
             Scenario::Connections => self.have_connections_fail(),
             Scenario::Available(incident) => self.have_an_incident(incident),
             Scenario::Sick(ailments) => self.have_faults_stay(ailments),
+            Scenario::Placement(trouble) => self.have_leaders_move(trouble),
+            Scenario::Sparing(_, ailments) => self.have_the_spare_stopped(ailments),
             Scenario::Resuming => self.have_clients_resume(),
             Scenario::Republished => self.have_commits_published_again(),
             Scenario::Closing => self.have_clients_quit(),

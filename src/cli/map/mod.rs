@@ -1,6 +1,7 @@
-//! `quorate nodes`, `plan`, `replicas`, `shards` and `halted`: they ask any node for a list, or send it a change.
+//! `quorate nodes`, `leaders`, `plan`, `replicas`, `shards` and `halted`: they ask any node for a list, or send it a change.
 
 pub mod halted;
+pub mod leaders;
 pub mod nodes;
 pub mod plan;
 pub mod replicas;

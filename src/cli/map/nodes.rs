@@ -3,11 +3,14 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
+use quorate::cluster::Report;
+use quorate::cluster::findings::labels_of;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
 use crate::cli::reply::cell;
-use crate::cli::status::{ailments, size};
+use crate::cli::status::{in_capitals, size};
 use crate::cli::table::Table;
 
 /// Options of `quorate nodes`.
@@ -61,9 +64,9 @@ fn show(rows: &Value) -> (String, u8) {
         "state",
     ];
     let mut table = Table::new(&header, &[0, 5, 6, 7, 8]);
-    let (mut away, mut leaving) = (false, false);
+    let (mut fails, mut leaving) = (false, false);
     for row in rows.as_array().into_iter().flatten() {
-        away |= row["state"] != "up";
+        fails |= row["state"] != "up" || row["severity"] == "outage" || row["severity"] == "danger";
         leaving |= row["leaves"] == true;
         let mut cells = ["id", "client", "peer", "zone", "version", "replicas", "leads"]
             .map(|name| cell(&row[name]))
@@ -75,12 +78,18 @@ fn show(rows: &Value) -> (String, u8) {
         ]);
         table.row(cells);
     }
-    let code = match (away, leaving) {
+    let code = match (fails, leaving) {
         (true, _) => FAILED,
         (false, true) => UNDER_WAY,
         (false, false) => 0,
     };
     (table.to_string(), code)
+}
+
+/// A node of 0.3.0 sends no labels, but a part of each report.
+fn labels(row: &Value) -> Vec<String> {
+    let own = || labels_of(&Report::deserialize(row).unwrap_or_default());
+    Vec::deserialize(&row["labels"]).unwrap_or_else(|_| own())
 }
 
 /// Whether a node leaves or is away, and what is wrong with it. `up`: none of that.
@@ -92,7 +101,7 @@ fn state(row: &Value) -> String {
         all.push(format!("leaving: {left} {replicas} left"));
     }
     match row["state"].as_str() {
-        Some("up") => all.extend(ailments(row)),
+        Some("up") => all.extend(labels(row).iter().map(|label| in_capitals(label))),
         Some("away") => all.push(format!("down for {}", span(&row["away_ms"]))),
         _ => all.push("no answer".into()),
     }
@@ -139,7 +148,7 @@ node  clients   peers     zone  version  replicas  leaders  memory  disk free  s
         let gone = json!({"state": "away", "away_ms": 9_000, "leaves": true, "replicas": 1});
         assert_eq!(state(&gone), "leaving: 1 replica left, down for 9 s");
         let refilling = json!({"state": "up", "refilling": true, "disk": {"refuses": true}});
-        assert_eq!(state(&refilling), "REFILLING, DISK FULL");
+        assert_eq!(state(&refilling), "DISK FULL, REFILLING");
         assert_eq!(state(&json!({"state": "silent"})), "no answer");
     }
 }

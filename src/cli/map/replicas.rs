@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate::cluster::survival;
+use quorate::cluster::findings::survival;
 use serde_json::Value;
 
 use super::{ListOptions, UNDER_WAY, change, list};

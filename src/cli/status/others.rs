@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::{Answers, signs, status};
+use super::{Answers, facts, status};
 use crate::cli::nodes::Nodes;
 
 fn statuses(answers: &Answers) -> impl Iterator<Item = &Value> {
@@ -18,11 +18,11 @@ fn unasked(answers: &Answers) -> BTreeMap<u64, String> {
     let all = told
         .flatten()
         .filter_map(|(id, address)| Some((id.parse().ok()?, address.as_str()?.to_owned())));
-    let down = signs::missing_newcomers(answers);
+    let down = facts::missing_newcomers(answers);
     all.filter(|(id, address)| {
         statuses(answers).all(|status| status["node"] != *id)
             && answers.iter().all(|(asked, _)| asked != address)
-            && down.iter().all(|(name, _)| *name != format!("node {id}"))
+            && !down.contains_key(id)
     })
     .collect()
 }

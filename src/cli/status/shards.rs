@@ -55,6 +55,7 @@ pub fn table(answers: &Answers, status: &Value, rows_max: Option<usize>) -> Tabl
 
 #[cfg(test)]
 mod tests {
+    use quorate::cluster::findings::Verdict;
     use serde_json::json;
 
     use super::super::tables;
@@ -79,7 +80,7 @@ mod tests {
         assert_eq!(shown(&[fills()]).as_deref(), Some("being filled"));
         assert_eq!(shown(&[follows.clone(), fills()]).as_deref(), Some("7"));
         assert_eq!(shown(&[fills(), leads, follows]).as_deref(), Some("9"));
-        let table = tables(&[fills()], None);
+        let table = tables(&[fills()], &Verdict::default(), None);
         assert!(
             table.lines().any(|line| line.ends_with("100.00%  being filled")),
             "{table}"

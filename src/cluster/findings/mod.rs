@@ -1,4 +1,4 @@
-//! The one place that decides what is wrong with a cluster. Pure.
+//! The one place that decides what is wrong with a cluster (promise P30). Pure.
 //!
 //! ```text
 //!  each node's report ─ pulses ──▶ facts at each node ─┬─▶ verdict ─▶ probes, console, metrics and alerts, `quorate status`

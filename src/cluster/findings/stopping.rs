@@ -1,4 +1,4 @@
-//! Answers what the cluster can spare: a node, a zone, or whichever node comes next in a rolling restart (promise P23).
+//! Answers what the cluster can spare: a node, a zone, or whichever node comes next in a rolling restart (promises P23 and P30).
 //!
 //! Nodes can be spared if each of their groups keeps a voter that reaches a majority without them. Only fit nodes count, and no link that
 //! one of the spared nodes relays.
@@ -9,7 +9,7 @@ use super::facts::{Contact, Facts, Quorum};
 use super::faults::{Fault, Standing};
 use super::words::{groups, nodes};
 use super::{Finding, Severity, Usable};
-use quorate_base::NodeId;
+use quorate_base::{Mutant, NodeId, mutant};
 
 /// A node that nobody has met counts as not started yet, and not as failed, while another has run for less than this time.
 const STARTUP_S: u64 = 15 * 60;
@@ -30,7 +30,7 @@ impl Stopping<'_> {
     }
 
     fn is_fit(&self, node: NodeId) -> bool {
-        self.usable.standing(node) == Standing::Fit
+        self.usable.standing(node) == Standing::Fit || mutant::is(Mutant::UnfitNodesCount)
     }
 
     fn are_linked(&self, one: NodeId, other: NodeId, gone: &[NodeId]) -> bool {
@@ -39,7 +39,7 @@ impl Stopping<'_> {
         let mut detours = known.sick.iter().filter(|link| link.is_between(one, other));
         // Release 0.3.0 doesn't name the relay.
         let loses_relay = detours.any(|link| link.relay.is_none_or(|relay| gone.contains(&relay)));
-        !lacks(one, other) && !lacks(other, one) && !loses_relay
+        !lacks(one, other) && !lacks(other, one) && (!loses_relay || mutant::is(Mutant::RelaysMayStop))
     }
 
     fn goes_on(&self, quorum: &Quorum, gone: &[NodeId]) -> bool {

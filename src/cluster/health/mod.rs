@@ -1,4 +1,4 @@
-//! The health of nodes and links (promise P21). Leader placement, leases, probes, Sentinel and `status` all ask here.
+//! The health of nodes and links (promise P21). Leases ask here, and all else asks `findings/`, which builds on this.
 //!
 //! ```text
 //!  own figures (`delays`, `pauses`) ─┬─▶ `verdict` on this node ─▶ its vitals, in each pulse ─▶ all peers
@@ -9,13 +9,16 @@
 //! the node that dials it (`raft/links/detours.rs`). No promise other than P21 depends on any of this.
 
 mod delays;
-mod finding;
+pub(crate) mod distance;
+mod dropouts;
 mod pauses;
+mod peers;
 mod report;
+mod sick;
 mod sick_status;
 mod verdict;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,23 +27,22 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 pub(crate) use self::delays::{Delay, Delays, Slowness};
-pub use self::finding::Finding;
+use self::dropouts::Dropouts;
 pub(crate) use self::pauses::Pauses;
+use self::peers::Peer;
+pub(crate) use self::peers::{Answering, Heard};
 pub use self::report::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
+pub(crate) use self::sick::Sick;
 pub use self::sick_status::SickStatus;
 pub use self::verdict::{Cause, Sickness};
-use self::verdict::{Figures, Observations, RESTARTS, Verdict, judge};
+use self::verdict::{Figures, Observations, Verdict, judge};
 use quorate_base::{Millis, Mutant, NodeId, mutant};
 use quorate_raft::Detour;
 
 /// Older figures aren't compared.
 const FRESH: Duration = Duration::from_secs(5);
-/// A linked peer has failed if it has missed so many pulses in a row.
-const MISSES_MAX: u32 = 10;
-/// How long a peer's restart is remembered. Kubernetes waits up to five minutes before each.
-const RESTART_COUNTS: Duration = Duration::from_secs(20 * 60);
-/// A new process learns of its crash loop from its peers within this time. Meanwhile they keep the verdict of the process before.
-const UNAWARE_MS: Millis = 1000;
+/// A peer gets leaderships when it has missed no pulse for this long. By then it has told whether it is flapping, and how far it is.
+const STEADY: Duration = Duration::from_secs(2);
 /// A link is in doubt if a round trip takes this much longer than two on the best link.
 const DOUBT: Duration = Duration::from_millis(25);
 
@@ -61,29 +63,21 @@ pub struct Vitals {
     your_lives: Vec<(u32, Millis)>,
 }
 
-/// A peer's answer to a pulse.
-pub(crate) struct Heard {
-    pub has_slow_disk: bool,
-    /// `None` from release 0.2.0.
-    pub vitals: Option<Box<Vitals>>,
-}
-
-#[derive(Default)]
-struct Peer {
-    vitals: Vitals,
-    /// When they have come.
-    at: Option<Instant>,
-    has_slow_disk: bool,
-    misses: u32,
-    /// It has answered no pulse since it was last without a link.
-    is_away: bool,
-    /// As [`Vitals::your_lives`], with the time at which each was last heard.
-    lives: VecDeque<(u32, Millis, Instant)>,
+impl Vitals {
+    /// In the terms of wire version 19.
+    pub(crate) fn for_older_peer(mut self) -> Vitals {
+        if let Some(sickness) = self.sickness.as_mut().filter(|it| it.cause == Cause::Flapping) {
+            sickness.cause = Cause::NetworkSlow { ms: dropouts::GAP_MS };
+        }
+        self
+    }
 }
 
 /// What [`Health::examine`] needs of the rest of the node.
 pub(crate) struct Surroundings {
     pub boot: u32,
+    /// The number of the cluster's nodes.
+    pub members: usize,
     pub linked: Vec<NodeId>,
     /// See [`Health::unreached`].
     pub unreached: BTreeMap<NodeId, usize>,
@@ -98,7 +92,10 @@ pub(crate) struct Surroundings {
 #[derive(Default)]
 struct State {
     own: Vitals,
+    report: Arc<Report>,
+    lag: Duration,
     verdict: Verdict,
+    dropouts: Dropouts,
     peers: BTreeMap<NodeId, Peer>,
 }
 
@@ -118,6 +115,32 @@ impl State {
             .map(earlier)
             .max_by_key(Vec::len)
             .unwrap_or_default()
+    }
+
+    /// Notes when this node has last heard a majority of so many `members`, and whether another node was in contact before that.
+    fn note_contact(&mut self, members: usize, started: Instant) {
+        let uptime = |at: Instant| millis(at.saturating_duration_since(started));
+        let mut heard: Vec<Instant> = self.peers.values().filter_map(|peer| peer.heard).collect();
+        heard.push(Instant::now());
+        heard.sort_unstable_by(|one, other| other.cmp(one));
+        let Some(&at) = heard.get(members / 2) else { return };
+        let recent = self.peers.values().filter(|peer| peer.heard >= Some(at));
+        let others = recent.filter_map(|peer| Some(uptime(peer.heard?).saturating_sub(peer.contact_ms?)));
+        self.dropouts.hear(uptime(at), others.min());
+    }
+
+    /// The round trip that one node has measured to another.
+    fn measured(&self, me: NodeId, from: NodeId, to: NodeId) -> Option<Duration> {
+        if from == me {
+            return self.peers.get(&to)?.round_trip();
+        }
+        let report = self.peers.get(&from)?.report.as_ref()?;
+        report.round_trip_us.get(&to).copied().map(Duration::from_micros)
+    }
+
+    fn between(&self, me: NodeId, one: NodeId, other: NodeId) -> Option<Duration> {
+        let both = [self.measured(me, one, other), self.measured(me, other, one)];
+        both.into_iter().flatten().min()
     }
 
     fn fresh<'a>(&'a self, linked: &'a [NodeId]) -> impl Iterator<Item = (NodeId, &'a Peer)> {
@@ -147,17 +170,25 @@ impl Health {
             me,
             started: Instant::now(),
             delays: Delays::default(),
-            state: Arc::default(),
+            state: Arc::new(Mutex::new(State {
+                report: Arc::new(Report {
+                    catching_up: true,
+                    ..Report::default()
+                }),
+                ..State::default()
+            })),
         }
     }
 
     /// This node's vitals for a peer.
     pub(crate) fn vitals(&self, asker: NodeId) -> Vitals {
         let state = self.state.lock();
-        let lives = state.peers.get(&asker).into_iter().flat_map(|peer| &peer.lives);
-        let lives = lives.filter(|(.., at)| at.elapsed() < RESTART_COUNTS);
         Vitals {
-            your_lives: lives.map(|&(boot, ms, _)| (boot, ms)).collect(),
+            your_lives: state
+                .peers
+                .get(&asker)
+                .map(Peer::recent_lives)
+                .unwrap_or_default(),
             ..state.own.clone()
         }
     }
@@ -165,28 +196,54 @@ impl Health {
     /// Takes the result of a pulse. `None`: the peer did not answer in time, or is still starting.
     pub(crate) fn hear(&self, node: NodeId, took: Duration, heard: Option<Heard>) {
         self.delays.note(Delay::RoundTrip(node), took);
-        let (mut state, now) = (self.state.lock(), Instant::now());
-        let peer = state.peers.entry(node).or_default();
-        let Some(Heard {
-            has_slow_disk,
-            vitals,
-        }) = heard
-        else {
-            peer.misses = peer.misses.saturating_add(1);
-            return;
-        };
-        if let Some(vitals) = &vitals {
-            peer.lives.retain(|(boot, ..)| *boot != vitals.boot);
-            peer.lives.truncate(RESTARTS);
-            peer.lives.push_front((vitals.boot, vitals.uptime_ms, now));
+        self.state.lock().peers.entry(node).or_default().hear(took, heard);
+    }
+
+    pub(crate) fn set_report(&self, report: Arc<Report>) {
+        self.state.lock().report = report;
+    }
+
+    /// This node's report, and for how long it has been in contact with a majority.
+    pub(crate) fn own_report(&self) -> (Arc<Report>, Option<Millis>) {
+        let state = self.state.lock();
+        (
+            Arc::clone(&state.report),
+            state.dropouts.contact_ms(millis(self.started.elapsed())),
+        )
+    }
+
+    /// Whether this node or a linked peer answers, and what it has said. Release 0.3.0 sends no report.
+    pub(crate) fn last_report(&self, node: NodeId) -> (Answering, Option<Arc<Report>>) {
+        let state = self.state.lock();
+        match state.peers.get(&node) {
+            _ if node == self.me => (Answering::Yes, Some(Arc::clone(&state.report))),
+            Some(peer) => (peer.answering(), peer.report.clone()),
+            None => (Answering::NotYet, None),
         }
-        (peer.has_slow_disk, peer.misses, peer.at) = (has_slow_disk, 0, vitals.is_some().then_some(now));
-        peer.is_away = false;
-        let looped = peer.vitals.sickness.filter(|it| it.cause == Cause::CrashLoop);
-        peer.vitals = *vitals.unwrap_or_default();
-        if peer.at.is_some() && peer.vitals.uptime_ms < UNAWARE_MS {
-            peer.vitals.sickness = peer.vitals.sickness.or(looped);
-        }
+    }
+
+    /// How long a task waits for its thread, on average.
+    pub(crate) fn lag(&self) -> Duration {
+        self.state.lock().lag
+    }
+
+    /// See [`Report::met`].
+    pub(crate) fn met(&self) -> Vec<NodeId> {
+        let state = self.state.lock();
+        let met = state.peers.iter().filter(|(_, peer)| peer.heard.is_some());
+        met.map(|(&node, _)| node).collect()
+    }
+
+    /// See [`Report::round_trip_us`].
+    pub(crate) fn round_trips_us(&self) -> BTreeMap<NodeId, u64> {
+        let state = self.state.lock();
+        let of = |(&node, peer): (&NodeId, &Peer)| Some((node, peer.round_trip()?.as_micros() as u64));
+        state.peers.iter().filter_map(of).collect()
+    }
+
+    /// The shortest round trip between two nodes that either has lately measured.
+    pub(crate) fn between(&self, one: NodeId, other: NodeId) -> Option<Duration> {
+        self.state.lock().between(self.me, one, other)
     }
 
     /// Whether a way through one of these nodes might be far quicker than a round trip that took so long.
@@ -216,10 +273,10 @@ impl Health {
             .iter_mut()
             .filter(|(node, _)| !around.linked.contains(node))
         {
-            // It may come back as a process that still loads its data.
-            peer.misses = 1;
-            peer.is_away = true;
+            peer.lose();
         }
+        state.lag = around.lag;
+        state.note_contact(around.members, self.started);
         let answers = state
             .fresh(&around.linked)
             .filter(|(_, peer)| peer.misses == 0 && peer.vitals.sickness.is_none());
@@ -255,6 +312,7 @@ impl Health {
                 .map_or(0, millis),
             lag_ms: millis(around.lag),
             lives_ms: state.lives_before(around.boot),
+            is_flapping: state.dropouts.is_flapping(millis(self.started.elapsed())),
             is_dispensable: around.is_dispensable,
         };
         state.verdict = judge(state.verdict, &seen);
@@ -280,36 +338,13 @@ impl Health {
         }
     }
 
-    /// Whether this node or a linked peer counts towards the failures that the cluster can survive.
-    pub(crate) fn is_healthy(&self, node: NodeId) -> bool {
-        self.sickness(node).is_none()
-            && self
-                .state
-                .lock()
-                .peers
-                .get(&node)
-                .is_none_or(|peer| peer.misses < MISSES_MAX)
-    }
-
-    /// Whether a peer was lost, and has not finished starting since.
-    pub(crate) fn is_away(&self, node: NodeId) -> bool {
-        self.state
-            .lock()
-            .peers
-            .get(&node)
-            .is_some_and(|peer| peer.is_away)
-    }
-
-    /// See [`Sickness::is_drained`].
-    pub(crate) fn is_drained(&self, node: NodeId) -> bool {
-        self.sickness(node).is_some_and(|it| it.is_drained) && !mutant::is(Mutant::SickNodesStayReady)
-    }
-
     /// Whether a peer should be given leaderships. Besides being healthy, it has to be quick enough for a transfer, which otherwise only
     /// causes elections. With a slow disk it stores its vote too late. And openraft waits only for one `heartbeat` interval for the answer
     /// to a heartbeat, so a distant leader loses its quorum. A node that still loads its data would win, and answer no request.
     pub(crate) fn may_lead(&self, node: NodeId, heartbeat: Duration) -> bool {
-        let is_fit = |peer: &Peer| peer.misses == 0 && !peer.has_slow_disk && peer.vitals.sickness.is_none();
+        let is_fit = |peer: &Peer| {
+            peer.has_answered_for(STEADY) && !peer.has_slow_disk && peer.vitals.sickness.is_none()
+        };
         self.is_within(node, heartbeat) && self.state.lock().peers.get(&node).is_some_and(is_fit)
     }
 
@@ -322,10 +357,26 @@ impl Health {
             .is_some_and(|peer| peer.vitals.figures.sync_ms >= Some(verdict::STALLED_MS))
     }
 
-    /// Whether the writes of a leader can afford to wait for this node.
-    pub(crate) fn may_hold_lease(&self, leader: NodeId) -> bool {
-        self.is_within(leader, delays::SLOW) && self.sickness(self.me).is_none()
-            || mutant::is(Mutant::SickNodesHoldLeases)
+    /// Whether the writes of a leader with these voters can afford to wait for this node.
+    pub(crate) fn may_hold_lease(&self, leader: NodeId, voters: &[NodeId]) -> bool {
+        let is_well = self.sickness(self.me).is_none() || mutant::is(Mutant::SickNodesHoldLeases);
+        is_well
+            && (self.is_within(leader, delays::SLOW) && !self.is_far_from(leader, voters)
+                || mutant::is(Mutant::FarNodesHoldLeases))
+    }
+
+    /// Whether this node is far beyond the quorum that a leader waits for anyway.
+    fn is_far_from(&self, leader: NodeId, voters: &[NodeId]) -> bool {
+        let state = self.state.lock();
+        let to = |&node: &NodeId| state.between(self.me, leader, node);
+        let followers = voters
+            .iter()
+            .filter(|&&node| node != leader)
+            .filter_map(to)
+            .collect();
+        let both = to(&self.me).zip(distance::to_quorum(voters.len(), followers));
+        state.peers.get(&leader).is_some_and(Peer::is_well_measured)
+            && both.is_some_and(|(own, quorum)| distance::is_far(own, quorum))
     }
 
     fn is_within(&self, node: NodeId, round_trip: Duration) -> bool {
@@ -335,7 +386,7 @@ impl Health {
     }
 
     /// All that isn't healthy at this node and its linked peers, nodes first.
-    pub(crate) fn findings(&self, linked: &[NodeId]) -> Vec<Finding> {
+    pub(crate) fn sick(&self, linked: &[NodeId]) -> Vec<Sick> {
         let state = self.state.lock();
         let peers = linked
             .iter()
@@ -343,13 +394,13 @@ impl Health {
         let all: BTreeMap<NodeId, &Vitals> = peers.chain([(self.me, &state.own)]).collect();
         let nodes = all
             .iter()
-            .filter_map(|(&node, vitals)| Some(Finding::Node(node, vitals.sickness?)));
+            .filter_map(|(&node, vitals)| Some(Sick::Node(node, vitals.sickness?)));
         nodes
             .chain(
                 all.values()
                     .flat_map(|vitals| &vitals.detours)
                     .copied()
-                    .map(Finding::Link),
+                    .map(Sick::Link),
             )
             .collect()
     }

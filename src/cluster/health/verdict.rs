@@ -22,7 +22,7 @@ const HUNG_MS: Millis = 20_000;
 const THROTTLED_PERCENT: u64 = 25;
 const NETWORK_MS: Millis = 50;
 /// A round trip waits for a node's own tasks at most so many times.
-const TURNS: u64 = 8;
+pub(super) const TURNS: u64 = 8;
 /// So many restarts are a loop, if the processes between them have ended within [`SHORT_LIFE_MS`].
 pub(super) const RESTARTS: usize = 3;
 const SHORT_LIFE_MS: Millis = 60_000;
@@ -54,13 +54,15 @@ pub enum Cause {
         from: NodeId,
     },
     CrashLoop,
+    /// It keeps losing contact with the others (`dropouts.rs`). Since wire version 20.
+    Flapping,
 }
 
 impl Cause {
     /// How long it has to last. Meanwhile the peers report whether they are just as slow.
     fn lasts_ms(self) -> Millis {
         match self {
-            Cause::CrashLoop => 0,
+            Cause::CrashLoop | Cause::Flapping => 0,
             Cause::DiskStalled { .. } | Cause::Throttled { .. } => 1000,
             // Relays are tried first.
             Cause::CutOff { .. } => 4000,
@@ -108,6 +110,7 @@ pub(crate) struct Observations {
     pub lag_ms: Millis,
     /// How long its last processes have run, the newest first.
     pub lives_ms: Vec<Millis>,
+    pub is_flapping: bool,
     /// See [`Sickness::is_drained`].
     pub is_dispensable: bool,
 }
@@ -161,6 +164,10 @@ impl Observations {
                 Cause::DiskStalled { ms: self.stalled_ms },
             ),
             (self.is_in_crash_loop(), Cause::CrashLoop),
+            (
+                self.is_flapping && !mutant::is(Mutant::FlappingNodesLead),
+                Cause::Flapping,
+            ),
             (
                 exceeds(paused_percent, THROTTLED_PERCENT, |peer| {
                     Some(peer.paused_percent)
@@ -220,10 +227,11 @@ pub(crate) fn judge(before: Verdict, seen: &Observations) -> Verdict {
             next.probation_ms = doubled.clamp(PROBATION_MS, PROBATION_MS_MAX);
         }
     }
+    // These two causes include a probation of their own.
     let former = before
         .sickness
         .map(|it| it.cause)
-        .filter(|cause| now < ends && *cause != Cause::CrashLoop);
+        .filter(|cause| now < ends && !matches!(cause, Cause::CrashLoop | Cause::Flapping));
     next.sickness = current.or(former).map(|cause| Sickness {
         cause,
         is_recovering: now >= next.confirmed + cause.lasts_ms().max(1),

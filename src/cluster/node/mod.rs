@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 use self::parts::{Parts, Wiring};
 use self::state::NodeState;
+use crate::findings::Usable;
+use crate::operating::upkeep::members;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_config::Config;
@@ -144,6 +146,12 @@ impl Node {
     #[must_use]
     pub fn all_groups(&self) -> Vec<GroupId> {
         self.inner.router.all_groups()
+    }
+
+    /// What each member is good for, as far as this node knows.
+    #[must_use]
+    pub fn usable(&self) -> Usable {
+        members::usable(self.router(), &self.node_state().health)
     }
 
     #[must_use]

@@ -109,6 +109,9 @@ impl NodeState {
             PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
             PeerRequest::PulseWithLoad => self.leader_watch.pulse_for(None),
             PeerRequest::PulseWithVitals(asker) => self.leader_watch.pulse_for(Some(*asker)),
+            PeerRequest::PulseWithReport(asker) => {
+                PeerReply::PulseWithReport(Box::new(self.leader_watch.full_pulse(*asker)))
+            }
             PeerRequest::HostMaster(host, offer) => {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }
@@ -194,6 +197,7 @@ impl NodeState {
             }
             PeerRequest::Captured { feed, from } => Box::pin(captured(group, feed, from)),
             PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
+            PeerRequest::WhyLeading => done(PeerReply::WhyLeading(self.why_leading.of(group.id()))),
             PeerRequest::Moving => done(self.moving(&group)),
             PeerRequest::Admit(new) => Box::pin(admit(router, group, new, self.grows_replicas)),
             PeerRequest::Readmit(emptied) => Box::pin(readmit(router, group, emptied)),

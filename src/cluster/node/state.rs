@@ -2,7 +2,7 @@
 //! is lost when the process ends, and nothing durable depends on it.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
@@ -63,6 +63,10 @@ pub(crate) struct NodeState {
     pub shared_settings: Option<Arc<SharedSettings>>,
     /// Whether this node has yet to see all groups with all their replicas, since it began with an empty directory.
     pub is_new: Arc<AtomicBool>,
+    /// Whether it has had, since its start, all that its groups had committed.
+    pub has_caught_up: Arc<AtomicBool>,
+    /// Bytes of replies that wait for clients to take them.
+    pub unread_replies: Arc<AtomicU64>,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
     /// Keys on which transactions of several gateways have failed.
@@ -104,6 +108,8 @@ pub(crate) struct NodeState {
     pub moves: Progress,
     /// How far they are with slots that move to other shards.
     pub slot_moves: Progress,
+    /// Why they are led here.
+    pub why_leading: Progress,
     /// The cluster's users.
     pub users: KnownUsers,
     /// Which groups are archived, on any node.
@@ -144,6 +150,8 @@ impl NodeState {
             grows_replicas: config.cluster.grow_replicas && config.founders().len() < 3,
             shared_settings: config.own_changes().is_none().then(|| Arc::new(config.shared())),
             is_new: Arc::default(),
+            has_caught_up: Arc::default(),
+            unread_replies: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
             contention: Arc::default(),
             disputes: Arc::default(),
@@ -169,6 +177,7 @@ impl NodeState {
             drivers: Drivers::default(),
             moves: Progress::default(),
             slot_moves: Progress::default(),
+            why_leading: Progress::default(),
             users,
             coverage: Coverage::default(),
             repair: Arc::default(),

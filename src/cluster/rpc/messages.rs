@@ -19,7 +19,7 @@ use super::payloads::ShardLoad;
 use super::payloads::Size;
 use super::payloads::TrafficPoint;
 use super::payloads::WaiterId;
-use super::payloads::{Admission, Applicant, ClientPause};
+use super::payloads::{Admission, Applicant, ClientPause, FullPulse};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
@@ -203,6 +203,10 @@ pub enum PeerRequest {
     Bundle(Vec<Bundled>),
     /// Any node: the transactions that its clients have begun.
     OpenTransactions,
+    /// Any node: as `PulseWithVitals`, and its report.
+    PulseWithReport(NodeId),
+    /// The group's leader: why it leads, in words.
+    WhyLeading,
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -357,6 +361,9 @@ pub enum PeerReply {
     /// Some answers to a [`PeerRequest::Bundle`], with their positions.
     Bundled(Vec<(u32, BundledReply)>),
     OpenTransactions(OpenTransactions),
+    PulseWithReport(Box<FullPulse>),
+    /// Empty: it has not decided yet.
+    WhyLeading(String),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -492,7 +499,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 35] = [
+        let cases: [(PeerRequest, &[u8]); 31] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -522,6 +529,20 @@ mod tests {
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
             (PeerRequest::SharedSettings, &[1, 3, 52]),
             (PeerRequest::Capacity, &[1, 3, 53]),
+            (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
+            (
+                PeerRequest::HostMaster("h".into(), Some(2)),
+                &[1, 3, 50, 1, b'h', 1, 2],
+            ),
+        ];
+        for (ask, bytes) in cases {
+            assert_eq!(of(ask), bytes);
+        }
+    }
+
+    #[test]
+    fn requests_of_wire_version_20_keep_their_bytes() {
+        let cases: [(PeerRequest, &[u8]); 6] = [
             (
                 PeerRequest::IsNumberAhead(RequestId { session: 7, seq: 9 }),
                 &[1, 3, 54, 7, 9],
@@ -532,14 +553,15 @@ mod tests {
                 &[1, 3, 57, 1, 1, 4, 9],
             ),
             (PeerRequest::OpenTransactions, &[1, 3, 58]),
-            (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
-            (
-                PeerRequest::HostMaster("h".into(), Some(2)),
-                &[1, 3, 50, 1, b'h', 1, 2],
-            ),
+            (PeerRequest::PulseWithReport(2), &[1, 3, 59, 2]),
+            (PeerRequest::WhyLeading, &[1, 3, 60]),
         ];
         for (ask, bytes) in cases {
-            assert_eq!(of(ask), bytes);
+            let group = GroupId::Shard(3);
+            assert_eq!(
+                codec::encode(&Envelope { group, ask }).expect("it can be encoded"),
+                bytes
+            );
         }
     }
 

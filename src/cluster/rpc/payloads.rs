@@ -2,11 +2,12 @@
 //! features, so that messages depend on no feature.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::health::Slowness;
+use crate::health::{Report, Slowness, Vitals};
 use quorate_base::{AttemptId, GroupId, Millis, NodeId};
 use quorate_machine::map::{ClusterMap, Member};
 use quorate_machine::{Changes, ChannelMessage, PartStart, Rules, TrackerId};
@@ -42,6 +43,21 @@ pub struct Pulse {
     /// The version of the node's users, and for how many milliseconds it still relies on them.
     pub users: u64,
     pub users_ms: u32,
+}
+
+/// A node's answer to [`PeerRequest::PulseWithReport`].
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct FullPulse {
+    pub pulse: Pulse,
+    /// How busy it is, in percent.
+    pub load: Option<u8>,
+    /// How many microseconds a task waits for its thread, on average.
+    pub lag_us: u64,
+    pub has_slow_disk: bool,
+    pub vitals: Vitals,
+    pub report: Arc<Report>,
+    /// For how long it has heard a majority without a gap. `None`: it doesn't.
+    pub contact_ms: Option<Millis>,
 }
 
 /// The program that a node runs.

@@ -27,6 +27,8 @@ impl PeerRequest {
             | PeerRequest::Turn { .. }
             | PeerRequest::Disputed(_)
             | PeerRequest::Bundle(_)
+            | PeerRequest::PulseWithReport(_)
+            | PeerRequest::WhyLeading
             | PeerRequest::OpenTransactions => 20,
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)

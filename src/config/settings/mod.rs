@@ -138,6 +138,9 @@ fn parse(key: &str, value: &Value) -> Result<(Setting, SettingValue), String> {
         Value::Array(_) if matches!(setting, Setting::RedeliverPops | Setting::NeverEvict) => {
             return Err("write the patterns in one string, with spaces between them".into());
         }
+        Value::Array(_) if setting == Setting::LeaderZones => {
+            return Err("write the zones in one string, with spaces between them".into());
+        }
         other => other.to_string(),
     };
     let read = setting.read(&text).map_err(|why| format!("{value}: {why}"))?;

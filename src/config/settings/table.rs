@@ -106,4 +106,6 @@ settings! {
     WatchTurnLimit ["watch-turn-limit"] Form::Int(0, 1000), 100;
     /// Quorate's own: the milliseconds from `BEGIN` after which a transaction fails.
     TransactionTimeLimit ["transaction-time-limit"] Form::Int(1, 600_000), 30_000;
+    /// Quorate's own: the zones in which leaders should be, the best first.
+    LeaderZones ["leader-zones"] Form::Patterns, 0;
 }

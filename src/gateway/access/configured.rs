@@ -11,7 +11,8 @@ use super::changes::{Edit, change};
 use super::file;
 use super::user::User;
 use quorate_base::Reply;
-use quorate_cluster::{Context, Fault, Node};
+use quorate_cluster::findings::Fault;
+use quorate_cluster::{Context, Node};
 use quorate_config::AccessSection;
 
 /// Pause before the cluster's users are tried again.
@@ -98,8 +99,8 @@ impl Configured {
         loop {
             let ignored = self.ignored(&Accounts::of(&node.users().get()), before.as_deref());
             if !ignored.is_empty() && before.as_ref() != Some(&ignored) {
-                let problem = Fault::PasswordsIgnored(ignored.clone()).at("this node");
-                tracing::warn!("{}. {}", problem.what, problem.look);
+                let fault = Fault::PasswordsIgnored(ignored.clone());
+                tracing::warn!("{}. {}", fault.what("this node"), fault.advice());
             }
             node.users().show_ignored_passwords(ignored.clone());
             before = Some(ignored);

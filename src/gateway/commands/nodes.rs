@@ -1,4 +1,4 @@
-//! `QUORATE NODES`, `PLAN`, `REPLICAS`, `REMOVE`, `KEEP` and `CANCEL`: the cluster's nodes, and the groups that change their replicas. The
+//! `QUORATE NODES`, `LEADERS`, `PLAN`, `REPLICAS`, `REMOVE`, `KEEP` and `CANCEL`: the cluster's nodes, and the groups that change their replicas. The
 //! admin port has the two lists as JSON, with the same names. `QUORATE ROUTES` and `HELLO CLUSTER-ID` are for clients that look for the
 //! leaders.
 
@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
+use quorate_cluster::findings::{NodeVerdict, Verdict};
 use quorate_cluster::{About, Context, Node, NodeRow, PlanRow, Presence, Reason, map, status};
 use quorate_machine::Rules;
 use quorate_machine::map::{MapChange, Why};
@@ -15,12 +16,27 @@ pub(super) type Fields = Vec<(Reply, Reply)>;
 
 /// `QUORATE NODES`: a map for each node.
 pub(crate) async fn nodes(node: &Node) -> Reply {
-    list(map::nodes(node).await, node_fields)
+    match map::nodes(node).await {
+        Ok(rows) => listed_nodes(&rows, &status::verdict(node)),
+        Err(error) => Reply::err(error.to_string()),
+    }
 }
 
 /// `QUORATE PLAN`: a map for each group that changes its replicas or its slots or has to, and for each node that others wait for.
 pub(crate) async fn plan(node: &Node) -> Reply {
     list(map::plan(node).await, plan_fields)
+}
+
+/// `QUORATE LEADERS`: a map for each group, with its leader and why that leads.
+pub(crate) async fn leaders(node: &Node) -> Reply {
+    listed(&map::leaders(node).await, |row| {
+        vec![
+            field("group", word(&row.group.to_string())),
+            field("leader", row.leader.map_or(Reply::Nil, int)),
+            field("zone", row.zone.as_deref().map_or(Reply::Nil, word)),
+            field("why", word(&row.why)),
+        ]
+    })
 }
 
 /// `QUORATE ROUTES`: the epoch of the map; id, host and port of each node that it names; and ranges of slots, each with the id of its leader
@@ -79,7 +95,10 @@ pub(crate) async fn replicas(node: &Node, context: &Context, args: &[bytes::Byte
             Reply::Map(vec![
                 field("replicas", int(map.replication.into())),
                 field("changing", Reply::count(changing.count())),
-                field("survives", Reply::count(status::survives(node, &map))),
+                field(
+                    "survives",
+                    Reply::count(status::verdict_by(node, &map).survives.unwrap_or(0)),
+                ),
             ])
         }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse() {
@@ -117,14 +136,28 @@ pub(super) fn list<T>(rows: Result<Vec<T>>, fields: fn(&T) -> Fields) -> Reply {
     }
 }
 
-fn listed<T>(rows: &[T], fields: fn(&T) -> Fields) -> Reply {
+fn listed<T>(rows: &[T], fields: impl Fn(&T) -> Fields) -> Reply {
     Reply::Array(rows.iter().map(|row| Reply::Map(fields(row))).collect())
 }
 
 /// The reply to `QUORATE NODES` that has these nodes.
 #[must_use]
-pub(crate) fn listed_nodes(rows: &[NodeRow]) -> Reply {
-    listed(rows, node_fields)
+pub(crate) fn listed_nodes(rows: &[NodeRow], verdict: &Verdict) -> Reply {
+    listed(rows, |row| {
+        let judged = verdict.nodes.get(&row.id).map(judged);
+        [node_fields(row), judged.unwrap_or_default()].concat()
+    })
+}
+
+fn judged(node: &NodeVerdict) -> Fields {
+    vec![
+        field(
+            "labels",
+            Reply::Array(node.labels.iter().map(|label| word(label)).collect()),
+        ),
+        field("severity", node.severity.map_or(Reply::Nil, |it| word(it.name()))),
+        field("why_keep", node.why_keep.as_deref().map_or(Reply::Nil, word)),
+    ]
 }
 
 /// The reply to `QUORATE PLAN` that has these rows.
@@ -215,6 +248,7 @@ fn plan_fields(row: &PlanRow) -> Fields {
         Reason::Replicas(Why::Leaves) => "the node leaves".into(),
         Reason::Replicas(Why::Lost) => "the node is lost".into(),
         Reason::Replicas(Why::Balance) => "balance".into(),
+        Reason::Replicas(Why::Sick) => "the node is sick".into(),
         Reason::New => "a new shard".into(),
         Reason::Slots { to, slots: 1 } => format!("1 slot moves to shard-{to}"),
         Reason::Slots { to, slots } => format!("{slots} slots move to shard-{to}"),

@@ -17,7 +17,7 @@ use crate::catalogue::help;
 use crate::connections::clients::Client;
 use crate::shared::Shared;
 use quorate_base::{NodeId, Reply};
-use quorate_cluster::{Node, status};
+use quorate_cluster::Node;
 use quorate_machine::map::Member;
 
 /// When a silent node counts as down. The same on all nodes, so only for display.
@@ -81,7 +81,8 @@ impl View {
         let map = node.known_map();
         let mut up = shared.alive.among(&node.connected());
         up.insert(node.id());
-        let masters = Masters::of(&map, &up, &node.connected()).without(|id| status::is_drained(node, id));
+        let known = node.usable();
+        let masters = Masters::of(&map, &up, &node.connected()).without(|id| known.is_drained(id));
         let usable: BTreeSet<NodeId> = masters.ids().collect();
         let master = node.master_for(&host_of(client), &usable).await?;
         let now = Instant::now();

@@ -11,16 +11,14 @@ pub(crate) struct Status {
     pub node: NodeStatus,
     /// How busy and how slow the node was in the last seconds. `None`: it has just started.
     pub traffic: Option<TrafficPoint>,
-    /// Bytes of replies that wait for clients to take them.
-    pub unread_replies: usize,
 }
 
 /// The state of this node.
 #[must_use]
 pub(crate) fn status(node: &Node, shared: &Shared) -> Status {
+    status::note_unread_replies(node, shared.outputs.bytes());
     Status {
         node: status::of_node(node),
         traffic: shared.history.last(),
-        unread_replies: shared.outputs.bytes(),
     }
 }

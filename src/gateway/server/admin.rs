@@ -1,19 +1,12 @@
-//! The admin port: `/health` and its parts, `/status`, `/nodes`, `/plan` and `/shards` (JSON), `/metrics` (Prometheus text), `/console`
-//! (for people; `/` leads there).
+//! The admin port: `/health` and its parts (`probes.rs`), `/status`, `/nodes`, `/plan` and `/shards` (JSON), `/metrics` (Prometheus text),
+//! `/console` (for people; `/` leads there).
 //!
-//! | route | 200 | 503 |
-//! |---|---|---|
-//! | `/health/live` | the process answers | |
-//! | `/health/started` | the node has found a cluster that it can serve | what it waits for |
-//! | `/health/ready`, `/health` | clients can use at least half of the shards here, and the node isn't drained | what prevents that, or that the node stops |
-//! | `/health/caught-up` | the node is ready, and has caught up since it started | what it needs |
-//! | `/health/next` | the next node may be started or stopped: none is sick and this one has caught up, or it waits for others | what it needs |
-//!
-//! While a node starts, the other routes return 503 with what it waits for. They need the rights of the Redis commands that tell the same:
+//! While a node starts, all but the probes return 503 with what it waits for. They need the rights of the Redis commands that tell the same:
 //! `QUORATE STATUS`, `NODES`, `PLAN` and `SHARDS`, and `INFO` for `/metrics`. Clients name their user by HTTP's basic authentication, or
 //! show a certificate with its name.
 
 mod console;
+mod probes;
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -43,8 +36,7 @@ use crate::commands::{nodes, shards};
 use crate::observe::page;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::status::{findings, readiness};
-use quorate_cluster::{Finding, Node};
+use quorate_cluster::Node;
 use quorate_host::files::{self, Caller};
 use quorate_host::{Listener, Stream};
 
@@ -72,7 +64,7 @@ impl Admin {
 fn as_redis(path: &str) -> Option<Vec<Bytes>> {
     let words: &[&'static str] = match path {
         "/" | "/health" | "/health/live" | "/health/started" | "/health/ready" | "/health/next"
-        | "/health/caught-up" => return None,
+        | "/health/caught-up" | "/health/stop" => return None,
         "/nodes" => &["quorate", "nodes"],
         "/plan" => &["quorate", "plan"],
         "/shards" => &["quorate", "shards"],
@@ -234,12 +226,7 @@ pub(crate) async fn serve(listener: Listener, address: SocketAddr, starting: Sta
     };
     let admin = Admin { starting, shared };
     let routes = Router::new()
-        .route("/health", get(health))
-        .route("/health/live", get(|| async { "alive\n" }))
-        .route("/health/started", get(started))
-        .route("/health/ready", get(ready))
-        .route("/health/caught-up", get(caught_up))
-        .route("/health/next", get(next))
+        .merge(probes::routes())
         .route("/status", get(node_status))
         .route("/nodes", get(nodes_list))
         .route("/plan", get(plan))
@@ -251,71 +238,6 @@ pub(crate) async fn serve(listener: Listener, address: SocketAddr, starting: Sta
     let routes = routes.into_make_service_with_connect_info::<Visitor>();
     if let Err(e) = axum::serve(port, routes).await {
         tracing::error!("the admin port has stopped: {e}");
-    }
-}
-
-/// One line: "ready", or the first reason why not.
-async fn health(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
-    ready(State(admin))
-        .await
-        .map(|_| "ready\n")
-        .map_err(|(code, why)| {
-            let first = why.lines().next().unwrap_or_default();
-            (code, format!("{first}\n"))
-        })
-}
-
-async fn started(State(admin): State<Admin>) -> Result<&'static str, Unavailable> {
-    if admin.starting.is_open() {
-        Ok("started\n")
-    } else {
-        Err(unavailable(&admin.starting.waits_for()))
-    }
-}
-
-/// "ready", if the node is, then a line for each problem.
-async fn ready(State(admin): State<Admin>) -> Result<String, Unavailable> {
-    let readiness = readiness(admin.node()?);
-    if admin.shared.stopping.is_cancelled() {
-        Err(unavailable("the node is stopping"))
-    } else if !readiness.is_ready {
-        Err((StatusCode::SERVICE_UNAVAILABLE, readiness.to_string()))
-    } else if admin.starting.is_open() {
-        Ok(format!("ready\n{readiness}"))
-    } else {
-        // The node knows leaders a moment before it lets clients in.
-        Err(unavailable(&admin.starting.waits_for()))
-    }
-}
-
-/// For tools that start nodes one after another: they would wait for ever for the first one to be ready.
-async fn next(State(admin): State<Admin>) -> Result<String, Unavailable> {
-    if admin.starting.needs_others() {
-        return Ok(format!(
-            "other nodes have to start: {}\n",
-            admin.starting.waits_for()
-        ));
-    }
-    let said = caught_up(State(admin.clone())).await?;
-    // Stopping another node could leave a quorum that includes the sick one.
-    match findings(admin.node()?)
-        .iter()
-        .find(|one| matches!(one, Finding::Node(..)))
-    {
-        Some(sick) => Err(unavailable(&sick.to_string())),
-        None => Ok(said),
-    }
-}
-
-/// For rolling updates that must not go on while this node is cut off from the others.
-async fn caught_up(State(admin): State<Admin>) -> Result<String, Unavailable> {
-    let said = ready(State(admin.clone())).await?;
-    if let Some(why) = quorate_cluster::status::not_safe(admin.node()?) {
-        Err(unavailable(&why))
-    } else if admin.starting.has_caught_up() {
-        Ok(said)
-    } else {
-        Err(unavailable("the node is catching up with its groups"))
     }
 }
 

@@ -427,6 +427,7 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
             .history
             .sample(&shared.stats, &shared.connections, node.memory_used(), node.now());
         shared.pause.end_if_over();
+        status::note_unread_replies(&node, shared.outputs.bytes());
         let (sync, commit) = status::take_longest(&node);
         if let Some(millis) = node.settings().latency_monitor_threshold() {
             let threshold = Duration::from_millis(millis);
@@ -491,7 +492,7 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
     // Nodes of one process share its limit of open files, so it is known only after all of them have started.
     limits::log_limits(node);
     exposed::warn(node);
-    starting.caught_up();
+    status::note_caught_up(node);
     ready.send_replace(true);
     std::future::pending::<()>().await;
 }

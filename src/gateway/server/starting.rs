@@ -7,7 +7,6 @@
 
 use std::fmt::Write;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -62,8 +61,6 @@ struct Inner {
     node: OnceLock<Node>,
     /// Whether clients are served.
     open: watch::Sender<bool>,
-    /// Whether the node has had, since its start, all that its groups had committed.
-    has_caught_up: AtomicBool,
 }
 
 impl Starting {
@@ -76,7 +73,6 @@ impl Starting {
             links: Arc::default(),
             node: OnceLock::new(),
             open: watch::Sender::new(false),
-            has_caught_up: AtomicBool::new(false),
         };
         Starting {
             inner: Arc::new(inner),
@@ -105,15 +101,6 @@ impl Starting {
 
     pub(crate) fn is_open(&self) -> bool {
         *self.inner.open.borrow()
-    }
-
-    /// Called when the node has caught up with all of its groups.
-    pub(crate) fn caught_up(&self) {
-        self.inner.has_caught_up.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn has_caught_up(&self) -> bool {
-        self.inner.has_caught_up.load(Ordering::Relaxed)
     }
 
     /// Waits until the node is able to serve clients, or needs an operator's command because replicas are halted.
@@ -148,11 +135,10 @@ impl Starting {
             return format!("after `quorate recover`, the node waits for {what}");
         }
         if let Some(node) = self.node() {
-            let readiness = status::readiness(node);
-            return if readiness.can_serve {
+            return if status::readiness(node).can_serve {
                 "the node is fetching the cluster's rules, settings and users".into()
             } else {
-                readiness.in_words()
+                status::verdict(node).in_words()
             };
         }
         match self.inner.links.get() {

@@ -38,6 +38,7 @@ pub(super) async fn quorate(
         }
         [sub] if sub.eq_ignore_ascii_case(b"hotkeys") => hot_keys::hot_keys(&shared.hot_keys, node),
         [sub] if sub.eq_ignore_ascii_case(b"nodes") => nodes::nodes(node).await,
+        [sub] if sub.eq_ignore_ascii_case(b"leaders") => Box::pin(nodes::leaders(node)).await,
         [sub] if sub.eq_ignore_ascii_case(b"routes") => nodes::routes(node),
         [sub] if sub.eq_ignore_ascii_case(b"plan") => nodes::plan(node).await,
         [sub, id] if sub.eq_ignore_ascii_case(b"remove") => nodes::remove(node, context, id, true).await,

@@ -397,7 +397,8 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
             seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each \
             other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists \
             this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's \
-            nodes; PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
+            nodes; LEADERS tells which node leads each group, and why; \
+            PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
             id calls that off; CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \
             may fail, REPLICAS SET n changes that; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n \
             changes how many there are, SHARDS SET AUTO leaves that to the cluster, \

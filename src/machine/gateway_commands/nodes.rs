@@ -142,6 +142,10 @@ subcommands! {
         arity: 3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
+    "quorate|leaders" {
+        arity: 2, flags: [], acl: [Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Hidden, tags: &[], docs: AS_REDIS,
+    }
     "quorate|nodes" {
         arity: 2, flags: [], acl: [Slow, Dangerous], keys: &[],
         effect: Ordinary, cut_off: Answers, listed: Hidden, tags: &[], docs: AS_REDIS,

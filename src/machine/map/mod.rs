@@ -49,6 +49,8 @@ pub enum Why {
     Lost,
     /// Other nodes have more replicas.
     Balance,
+    /// The node is sick, and the group has no healthy majority. Since [`Rules::SICK_MOVES`](super::Rules::SICK_MOVES).
+    Sick,
 }
 
 /// One step of a plan: a group gets a replica, loses one, or both.
@@ -134,16 +136,6 @@ impl ClusterMap {
             && self.nodes.len() == 2
             && self.staying() == 2
             && self.nodes.keys().any(|&node| self.groups_of(node).is_empty())
-    }
-
-    /// How many more nodes may fail, whichever they are, before some group loses its quorum.
-    #[must_use]
-    pub fn survives(&self, is_healthy: impl Fn(NodeId) -> bool) -> usize {
-        let spare = |voters: &Vec<NodeId>| {
-            let healthy = voters.iter().filter(|&&node| is_healthy(node)).count();
-            healthy.saturating_sub(voters.len() / 2 + 1)
-        };
-        self.groups.values().map(spare).min().unwrap_or(0)
     }
 
     /// Each shard, and whether these nodes are a quorum of it, both before and after a move that is under way.

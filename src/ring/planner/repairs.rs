@@ -18,6 +18,8 @@ enum Need {
     Leave,
     /// To have one less.
     Drop,
+    /// To get a healthy majority.
+    Heal,
     /// To use one more zone.
     Spread,
 }
@@ -58,9 +60,20 @@ impl Sketch {
             Some(Need::Leave)
         } else if voters.len() > self.replication {
             Some(Need::Drop)
+        } else if self.could_heal(voters) {
+            Some(Need::Heal)
         } else {
             self.could_spread(voters).then_some(Need::Spread)
         }
+    }
+
+    /// Whether each write has to wait for a sick voter, while a healthy node could take its place. A sick minority holds nobody up.
+    fn could_heal(&self, voters: &[At]) -> bool {
+        let nodes = || voters.iter().map(|&at| &self.nodes[at]);
+        nodes().filter(|node| !node.sick && !node.away).count() * 2 <= voters.len()
+            && nodes().any(|node| node.sick)
+            && self.has_quorum(voters)
+            && self.open.iter().any(|at| !voters.contains(at))
     }
 
     /// Whether two voters share a zone while another zone has a node for one of them. Each replica counts, so this waits for those that are
@@ -89,6 +102,7 @@ impl Sketch {
             None => Why::TooFew,
             Some(Standing::Lost) => Why::Lost,
             Some(Standing::Leaves) => Why::Leaves,
+            Some(Standing::Stays) if need == Need::Heal => Why::Sick,
             Some(Standing::Stays) => Why::Balance,
         };
         // Two replicas need each other, so a single one waits for a node that is away if that is to get the third.
@@ -120,11 +134,15 @@ impl Sketch {
             Need::Add => None,
             Need::Replace => all.find(|&at| standing(at) != Standing::Stays && self.nodes[at].away),
             Need::Leave => all.find(|&at| standing(at) != Standing::Stays),
+            Need::Heal => all
+                .filter(|&at| self.nodes[at].sick)
+                .max_by_key(|&at| (self.nodes[at].away, self.shares_zone(voters, at))),
             Need::Drop | Need::Spread => all.max_by_key(|&at| {
                 let node = &self.nodes[at];
                 (
                     node.away,
                     self.shares_zone(voters, at),
+                    node.sick,
                     node.replicas,
                     Reverse(at),
                 )

@@ -26,6 +26,8 @@ pub(crate) struct Node {
     pub zone: usize,
     pub standing: Standing,
     pub away: bool,
+    /// It has been sick for long enough to lose replicas.
+    pub sick: bool,
     /// Replicas by the map, as `ClusterMap::groups_of` counts them.
     pub holds: usize,
     /// Replicas when all planned moves are done.
@@ -49,6 +51,7 @@ impl Node {
             zone,
             standing,
             away,
+            sick: false,
             holds: 0,
             replicas: 0,
             shards: 0,
@@ -98,7 +101,10 @@ impl Sketch {
         let nodes = &sketch.nodes;
         let is_open = |at: &At| {
             let node = &nodes[*at];
-            node.standing == Standing::Stays && !node.away && !seen.full.contains(&node.id)
+            node.standing == Standing::Stays
+                && !node.away
+                && !seen.full.contains(&node.id)
+                && !seen.sick.contains_key(&node.id)
         };
         sketch.open = (0..nodes.len()).filter(is_open).collect();
         sketch.open.sort_by_key(|&at| nodes[at].zone);
@@ -220,6 +226,7 @@ fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
                 Standing::Stays
             };
             Node {
+                sick: seen.is_long_sick(map, id),
                 room: seen.room.get(&id).copied().unwrap_or(u64::MAX),
                 ..Node::new(id, zone, standing, seen.away.contains_key(&id))
             }

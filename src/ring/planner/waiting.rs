@@ -198,6 +198,7 @@ fn reason(why: Why) -> &'static str {
         Why::TooFew => "it has too few",
         Why::Leaves => "a node is leaving",
         Why::Lost => "a node is lost",
+        Why::Sick => "a node is sick",
         Why::Balance => "replicas are being rebalanced",
     }
 }

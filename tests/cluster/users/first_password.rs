@@ -92,7 +92,7 @@ fn a_password_that_is_ignored_gets_a_warning() {
         ok(&mut admin, &format!("CONFIG SET requirepass {password}"));
         eventually(&format!("status with {password:?} warns: {warns}"), READY, || {
             let said = status(&nodes, password);
-            let has_warning = said.contains("for default in the config of node 2 is ignored");
+            let has_warning = said.contains("in the config of node 2 is ignored");
             (said.contains("shard-0") && has_warning == warns).then_some(())
         });
     }
@@ -130,7 +130,7 @@ fn the_admin_port_is_closed_while_the_password_waits_for_a_quorum() {
     nodes.launch(1, None);
     let address = nodes.config.nodes[0].admin;
     eventually("the node has read its data", READY, || {
-        get(address, "/health/ready").filter(|(_, why)| why.contains("no leader"))
+        get(address, "/health/ready").filter(|(_, why)| why.contains("No quorum"))
     });
     for route in ["/status", "/metrics", "/console/data"] {
         assert_eq!(get(address, route).expect("it answers").0, 503, "{route}");

@@ -12,6 +12,8 @@ use crate::world::World;
 pub const PERIOD: Duration = Duration::from_millis(300);
 /// The time from one crash of a loop to the next.
 pub const LIFE: Duration = Duration::from_millis(4200);
+pub const FLAP: Duration = Duration::from_secs(6);
+pub const DROPOUT: Duration = Duration::from_millis(2400);
 pub const SLOW_SYNC_MS: u64 = 200;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +28,12 @@ pub enum Ailment {
     CutOff,
     /// All links of a node are slow.
     SlowNetwork,
+    /// All links of a node take 30 ms for a round trip, which is no sickness.
+    Distant,
+    /// All links of a node are cut.
+    Isolated,
+    /// They are cut for [`DROPOUT`] of each [`FLAP`].
+    Flapping,
     HungDisk,
     SlowDisk,
     Throttled,
@@ -67,7 +75,7 @@ pub struct Fault {
 }
 
 impl World<'_> {
-    /// Begins or ends a fault. Throttling and crashes are left to [`World::endure`].
+    /// Begins or ends a fault. Throttling, crashes and flapping are left to [`World::endure`].
     pub(super) fn set_fault(&mut self, fault: &Fault, is_on: bool) {
         let Fault { ailment, node, .. } = *fault;
         self.tell(&format!(
@@ -81,6 +89,7 @@ impl World<'_> {
         for &peer in &fault.peers {
             match ailment {
                 Ailment::SlowLink | Ailment::SlowNetwork => self.set_delay(node, peer, delay),
+                Ailment::Distant => self.set_delay(node, peer, ms(15)),
                 Ailment::LossyLink => {
                     for (here, there) in [(node, peer), (peer, node)] {
                         let seed = is_on.then(|| self.rng.random());

@@ -54,7 +54,11 @@ pub struct Look {
     /// Each with its sentence.
     pub named: BTreeMap<Subject, String>,
     pub leaders: BTreeSet<usize>,
+    /// The sum of its groups' terms.
+    pub terms: u64,
     pub survives: Option<u64>,
+    /// Each node that may be stopped, and the nodes of each zone that may be lost.
+    pub spared: Vec<Vec<usize>>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,18 +96,31 @@ impl Watch {
         watch
     }
 
-    /// Sends each kind of request to each node, whether that is ready or not.
-    pub fn measure(&self, world: &mut World) {
+    /// Sends these kinds of requests to each node, whether that is ready or not.
+    pub fn measure(&self, world: &mut World, kinds: &[Kind]) {
         let (tags, mut tasks) = (world.tags(), Vec::new());
         for node in 0..world.hosts.len() {
             let ask = |kind| keep_asking(node, kind, tags.clone(), Rc::downgrade(&self.requests));
-            tasks.extend([Kind::Read, Kind::Write, Kind::Transaction].map(ask));
+            tasks.extend(kinds.iter().copied().map(ask));
         }
         run_on_one_host(world, "requests", tasks);
     }
 
     pub fn looks(&self) -> Ref<'_, Vec<Look>> {
         self.looks.borrow()
+    }
+
+    pub fn spared_since(&self, time: Duration) -> BTreeSet<Vec<usize>> {
+        let looks = self.looks();
+        let recent = looks.iter().rev().take_while(|look| look.at >= time);
+        recent.flat_map(|look| look.spared.clone()).collect()
+    }
+
+    /// Whether a request has begun and succeeded since then.
+    pub fn has_served_since(&self, time: Duration) -> bool {
+        let requests = self.requests.borrow();
+        let mut recent = requests.iter().rev().take_while(|request| request.at > time);
+        recent.any(|request| request.took.is_some() && !request.has_failed)
     }
 
     pub fn end_requests(&mut self) -> Vec<Request> {
@@ -134,6 +151,30 @@ async fn probe(node: usize) -> io::Result<(bool, String)> {
     Ok((head.split(' ').nth(1) == Some("200"), body.to_owned()))
 }
 
+/// See [`Look::spared`].
+fn spared(status: &Value) -> Vec<Vec<usize>> {
+    let entries = |pointer| {
+        status
+            .pointer(pointer)
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten()
+    };
+    let host = |id: &String| id.parse::<usize>().expect("a node's id") - 1;
+    let nodes = entries("/verdict/nodes").filter(|(_, node)| node["why_keep"].is_null());
+    let zones = entries("/verdict/zones").filter(|(_, why)| why.is_null());
+    let of_zone = |zone: &String| {
+        entries("/zones")
+            .filter(|(_, own)| *own == zone)
+            .map(|(id, _)| host(id))
+            .collect()
+    };
+    nodes
+        .map(|(id, _)| vec![host(id)])
+        .chain(zones.map(|(zone, _)| of_zone(zone)))
+        .collect()
+}
+
 async fn keep_looking(node: usize, looks: Weak<RefCell<Vec<Look>>>, history: Shared) {
     let (mut client, mut told) = (Client::new(client_address(node)), String::new());
     client.timeout = PROBE_TIMEOUT;
@@ -147,6 +188,7 @@ async fn keep_looking(node: usize, looks: Weak<RefCell<Vec<Look>>>, history: Sha
             serde_json::from_str(&json).expect("a status is JSON")
         });
         let groups = status["groups"].as_array().into_iter().flatten();
+        let terms = groups.clone().filter_map(|group| group["term"].as_u64()).sum();
         let leaders: Vec<u64> = groups.filter_map(|group| group["leader"].as_u64()).collect();
         let says = format!("node {} says {body:?}, leaders {leaders:?}", node + 1);
         if says != told {
@@ -162,7 +204,9 @@ async fn keep_looking(node: usize, looks: Weak<RefCell<Vec<Look>>>, history: Sha
             is_ready,
             named: named.collect(),
             leaders: leaders.iter().map(|&id| id as usize - 1).collect(),
+            terms,
             survives: status["survives"].as_u64(),
+            spared: spared(&status),
         };
         if let Some(looks) = looks.upgrade() {
             looks.borrow_mut().push(look);

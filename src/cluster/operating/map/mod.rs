@@ -1,10 +1,12 @@
 //! The cluster map, which coordinator 0's group stores (`machine/map/`), on a running node.
 
+pub(crate) mod leaders;
 mod planned;
 pub(crate) mod shards;
 pub(crate) mod topology;
 pub(crate) mod view;
 
+pub use self::leaders::leaders;
 pub use self::shards::{give_slots, set_auto_shards, set_shards, shards, stop_slots};
 pub use self::topology::{client_addresses, routes, topology};
 pub use self::view::{change_map, known_nodes, known_plan, nodes, plan, read_map, set_replicas};

@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use crate::findings::Usable;
 use crate::node::Node;
 use crate::operating::joining::remembered::member_of;
 use quorate_base::slot::SLOTS;
@@ -100,8 +101,8 @@ impl Topology {
 #[must_use]
 pub fn topology(node: &Node) -> Topology {
     let (map, ring) = (node.router().map().get(), node.ring());
-    let masters = shown_masters(node, &map, &ring);
-    let linked = node.connected();
+    let usable = node.usable();
+    let masters = shown_masters(node, &map, &ring, &usable);
     // The map may not have this node's addresses yet.
     let own = node.config().node(node.id()).ok().map(member_of);
     let shown = |(&id, member): (&NodeId, &Member)| {
@@ -114,8 +115,7 @@ pub fn topology(node: &Node) -> Topology {
             port,
             peer_port: split(&member.peer).map_or(0, |(_, port)| port),
             master: None,
-            is_usable: masters.contains(&id)
-                || (is_me || linked.contains(&id)) && !node.node_state().health.is_drained(id),
+            is_usable: masters.contains(&id) || usable.is_up(id) && !usable.is_drained(id),
         })
     };
     let mut nodes: Vec<ShownNode> = map.nodes.iter().filter_map(shown).collect();
@@ -138,8 +138,12 @@ pub fn routes(node: &Node) -> Routes {
     let (map, ring) = (node.router().map().get(), node.ring());
     let mut readers = Vec::new();
     if node.settings().lease_scope() == LeaseScope::Voters {
-        readers.extend(node.connected().into_iter().chain([node.id()]));
-        readers.retain(|&id| !node.node_state().health.is_drained(id));
+        let usable = node.usable();
+        readers.extend(
+            map.nodes
+                .keys()
+                .filter(|&&id| usable.is_up(id) && !usable.is_drained(id)),
+        );
     }
     let shards = (0..ring.shards()).map(GroupId::Shard);
     let route = |shard| route(&map, shard, newest_leader(node, shard), &readers);
@@ -160,16 +164,16 @@ pub fn routes(node: &Node) -> Routes {
 }
 
 /// The master of each shard.
-fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring) -> Vec<NodeId> {
+fn shown_masters(node: &Node, map: &ClusterMap, ring: &Ring, usable: &Usable) -> Vec<NodeId> {
     let is_open = |id: &NodeId| {
         let node = map.nodes.get(id);
         node.is_some_and(|node| node.redis_cluster.is_some())
     };
     let mut open: Vec<NodeId> = node.connected().into_iter().filter(is_open).collect();
-    open.retain(|&id| !node.node_state().health.is_away(id));
+    open.retain(|&id| usable.is_up(id));
     open.push(node.id());
-    if open.iter().any(|&id| !node.node_state().health.is_drained(id)) {
-        open.retain(|&id| !node.node_state().health.is_drained(id));
+    if open.iter().any(|&id| !usable.is_drained(id)) {
+        open.retain(|&id| !usable.is_drained(id));
     }
     open.sort_unstable();
     only_with_slots(masters(map, ring.shards(), &open), ring)

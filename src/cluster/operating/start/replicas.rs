@@ -45,7 +45,7 @@ impl Replicas {
         gate: Arc<Gate>,
     ) -> Result<Group, String> {
         let (timeouts, settings) = (&self.config.timeouts, self.node_state.settings.clone());
-        let health = self.node_state.health.clone();
+        let (health, map) = (self.node_state.health.clone(), self.router.map().clone());
         let options = GroupOptions {
             node: self.node,
             members,
@@ -59,7 +59,7 @@ impl Replicas {
             },
             leases: LeaseOptions {
                 scope: Arc::new(move || settings.lease_scope()),
-                is_fit: Arc::new(move |leader| health.may_hold_lease(leader)),
+                is_fit: Arc::new(move |leader| health.may_hold_lease(leader, &map.replicas(group))),
                 uptime: Arc::clone(&self.uptime),
             },
             clocks: self.node_state.leader_watch.clocks().clone(),

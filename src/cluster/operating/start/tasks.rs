@@ -17,10 +17,11 @@ use super::{MAP, claimed, copies, halting, inheriting, join, refills};
 use crate::node::Node;
 use crate::operating::joining::claims::Claiming;
 use crate::operating::joining::remembered::{Phase, last_users, with_store};
-use crate::operating::status::safety::missing_replica;
+use crate::operating::status::report::{self, missing_replica};
 use crate::operating::upkeep::bootstrap;
 use crate::operating::upkeep::digests::Digests;
 use crate::operating::upkeep::housekeeping::Housekeeping;
+use crate::operating::upkeep::leaders::steering::Steering;
 use crate::operating::upkeep::moving::Moving;
 use crate::operating::upkeep::planning::Planning;
 use crate::operating::upkeep::sharding::Sharding;
@@ -133,6 +134,7 @@ fn start_moving(node: &Node) {
     let planning = Planning {
         router: inner.router.clone(),
         memory: inner.node_state.memory.clone(),
+        health: inner.node_state.health.clone(),
         replace_after_ms: inner.config.replace_after_ms(),
         grows_replicas: inner.node_state.grows_replicas,
         stopping: Arc::clone(&inner.stopping),
@@ -242,13 +244,20 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
         leader_watch: inner.node_state.leader_watch.clone(),
         router: inner.router.clone(),
         snapshot_log_bytes: inner.config.limits.snapshot_log_bytes,
-        leaders: inner.config.cluster.leaders,
-        heartbeat: Duration::from_millis(inner.config.timeouts.heartbeat_ms),
+        steering: Steering {
+            router: inner.router.clone(),
+            leader_watch: inner.node_state.leader_watch.clone(),
+            settings: inner.node_state.settings.clone(),
+            leading: inner.config.cluster.leaders,
+            heartbeat: Duration::from_millis(inner.config.timeouts.heartbeat_ms),
+            reasons: inner.node_state.why_leading.clone(),
+        },
         sweeping: Arc::default(),
         stopping: Arc::clone(&inner.stopping),
         fatal,
     };
     quorate_host::spawn(housekeeping.run());
+    quorate_host::spawn(report::keep_fresh(node.clone()));
 }
 
 fn start_checks(node: &Node) {

@@ -74,8 +74,8 @@ fn awaited(node: &Node, shard: u16, wanted: usize, redis_replicas: usize) -> usi
     let map = node.known_map();
     match map.groups.get(&GroupId::Shard(shard)) {
         Some(voters) if (voters.len()..map.nodes.len() + redis_replicas).contains(&wanted) => {
-            let healthy = super::healthy_nodes(node);
-            let healthy = voters.iter().filter(|&id| healthy.contains(id)).count();
+            let usable = node.usable();
+            let healthy = voters.iter().filter(|&&id| usable.counts(id)).count();
             healthy.saturating_sub(1).max(voters.len() / 2)
         }
         _ => wanted,

@@ -1,24 +1,24 @@
 //! The state of a node, for `quorate status` and the admin port.
 
-pub(crate) mod diagnosis;
+mod facts;
 pub(crate) mod figures;
 mod halted;
 pub(crate) mod measured;
 mod open;
 pub(crate) mod readiness;
-pub(crate) mod safety;
-mod sick;
+pub(crate) mod report;
 pub(crate) mod slow;
 mod traffic;
 pub(crate) mod transactions;
 pub(crate) mod upgrade;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Serialize;
 
-use self::diagnosis::{FullGroup, LostGroup};
+pub use self::facts::{verdict, verdict_by, why_not_caught_up};
 pub use self::figures::{replicated, save, saved, sizes, tallies};
 pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{
@@ -26,18 +26,16 @@ pub use self::measured::{
 };
 pub use self::open::open_transactions;
 pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
-pub use self::safety::not_safe;
-pub use self::sick::FindingStatus;
+pub use self::report::{note_caught_up, note_unread_replies};
 pub use self::slow::slow_steps;
 pub use self::traffic::traffic_of_others;
 pub use self::transactions::overview;
 pub use self::upgrade::{finalize_upgrade, upgrade};
-use crate::health::{Delay, Finding, Slowness};
+use crate::findings::{self, FullGroup, LostGroup, Quorum, Verdict};
+use crate::health::{Delay, Report, SickStatus};
 use crate::node::Node;
 use crate::settings::SettingStatus;
 use quorate_base::{GroupId, NodeId};
-
-use quorate_machine::map::ClusterMap;
 use quorate_raft::GroupStatus;
 
 #[derive(Debug, Clone, Serialize)]
@@ -55,31 +53,24 @@ pub struct NodeStatus {
     /// How many replicas each group should have, and how many more nodes may fail now.
     pub replication: u16,
     pub survives: usize,
-    pub connected: Vec<NodeId>,
-    pub refilling: bool,
+    #[serde(flatten)]
+    pub report: Arc<Report>,
     pub groups: Vec<GroupStatus>,
     pub ring: Vec<ShardShare>,
-    pub memory: MemoryStatus,
-    pub disk: DiskStatus,
-    /// How many seconds this node's clock is ahead of the others (negative: behind), if it is too wrong for the
-    /// node to lead.
-    pub clock_off_s: Option<i64>,
-    /// How many seconds replicated time is ahead of the clocks, if that is more than their skew may be.
-    pub log_time_ahead_s: Option<u64>,
-    /// In how many seconds the node's certificate expires (negative: it has expired). `None`: it has none.
-    pub certificate_expires_s: Option<i64>,
-    /// Users whose passwords in this node's config are not in effect.
-    pub ignored_passwords: Vec<String>,
     /// Groups that this node can't use.
     pub lost: Vec<LostGroup>,
-    /// A sentence on each replica here that is halted at a log entry, and on each that is still replaying its log.
-    pub halted: Vec<String>,
-    pub replaying: Vec<String>,
     /// Groups that refuse writes because of full disks.
     pub unwritable: Vec<FullGroup>,
-    pub slow: Slowness,
     /// The sick nodes and relayed links that this node knows of.
-    pub findings: Vec<FindingStatus>,
+    #[serde(rename = "findings")]
+    pub sick: Vec<SickStatus>,
+    /// The zones of the nodes that have one.
+    pub zones: BTreeMap<NodeId, String>,
+    pub quorums: Vec<Quorum>,
+    /// The last reports of its linked peers.
+    pub peers: BTreeMap<NodeId, Arc<Report>>,
+    /// What this node makes of all that.
+    pub verdict: Verdict,
     /// Nodes that have joined later and aren't linked, each with the reason. The cluster's config file doesn't tell of them.
     pub missing_newcomers: BTreeMap<NodeId, String>,
     /// The settings that were given a value, by `CONFIG SET` or in the config file.
@@ -88,37 +79,6 @@ pub struct NodeStatus {
     pub unarchived: Vec<String>,
     /// The age of the newest complete backup, in seconds. `None`: none is recorded.
     pub backup_age_s: Option<u64>,
-}
-
-/// Memory that keys and values take on a node, and what was removed to limit it.
-#[derive(Debug, Clone, Serialize)]
-pub struct MemoryStatus {
-    /// Bytes.
-    pub used: u64,
-    /// The part of that which may be evicted, and the rest.
-    pub evictable: u64,
-    pub protected: u64,
-    /// Bytes; 0 means no limit.
-    pub limit: u64,
-    pub policy: &'static str,
-    /// Whether writes that need memory are refused, or evict keys.
-    pub full: bool,
-    /// Whether they are refused, because no key may be evicted.
-    pub refuses: bool,
-    /// Keys that this node's replicas have evicted or expired since the node started.
-    pub evicted: u64,
-    pub expired: u64,
-}
-
-/// The disk of a node's data directory.
-#[derive(Debug, Clone, Serialize)]
-pub struct DiskStatus {
-    /// Bytes.
-    pub free: u64,
-    /// Bytes that must stay free for snapshots and the log.
-    pub reserve: u64,
-    /// Whether writes are refused because less than that is free.
-    pub refuses: bool,
 }
 
 /// A shard's part of the ring, and the content of its replica here.
@@ -140,7 +100,9 @@ pub struct ShardShare {
 #[must_use]
 pub fn of_node(node: &Node) -> NodeStatus {
     let map = node.known_map();
-    let disk = node.disk_level();
+    let facts = facts::gather(node, &map);
+    let (verdict, members) = (findings::verdict(&facts), &facts.nodes.members);
+    let peers = node.connected().into_iter();
     NodeStatus {
         node: node.id(),
         version: env!("CARGO_PKG_VERSION"),
@@ -150,9 +112,8 @@ pub fn of_node(node: &Node) -> NodeStatus {
         removed: map.removed.iter().copied().collect(),
         clients: (map.nodes.iter().map(|(&id, member)| (id, member.client.clone()))).collect(),
         replication: map.replication,
-        survives: survives(node, &map),
-        connected: node.connected(),
-        refilling: node.is_refilling(),
+        survives: verdict.survives.unwrap_or(0),
+        report: Arc::clone(&members[&node.id()].report),
         groups: node
             .local_groups()
             .iter()
@@ -163,73 +124,23 @@ pub fn of_node(node: &Node) -> NodeStatus {
             })
             .collect(),
         ring: shares(node),
-        memory: memory_status(node),
-        disk: DiskStatus {
-            free: disk.free,
-            reserve: disk.reserve,
-            refuses: disk.refuses,
-        },
-        clock_off_s: node.clock_off().map(|ms| ms / 1000),
-        log_time_ahead_s: node.log_time_ahead().map(|ms| ms / 1000),
-        certificate_expires_s: node.node_state().certificate_expires_s(),
-        ignored_passwords: node.users().ignored_passwords(),
-        lost: lost(node),
-        halted: own_absences(node, true),
-        replaying: own_absences(node, false),
-        unwritable: unwritable(node),
-        slow: node.node_state().health.delays.slowness(&node.connected()),
-        findings: findings(node).into_iter().map(Into::into).collect(),
+        zones: (members
+            .iter()
+            .filter_map(|(&id, member)| Some((id, member.zone.clone()?))))
+        .collect(),
+        peers: peers
+            .filter_map(|id| Some((id, Arc::clone(&members.get(&id)?.report))))
+            .collect(),
+        verdict,
+        lost: facts.lost,
+        unwritable: facts.unwritable,
+        sick: facts.nodes.sick,
+        quorums: facts.quorums,
         missing_newcomers: missing_newcomers(node),
         settings: node.settings().status(),
-        unarchived: unarchived(node),
+        unarchived: facts.unarchived,
         backup_age_s: backup_age_s(node),
     }
-}
-
-fn own_absences(node: &Node, halted: bool) -> Vec<String> {
-    let all = node.router().absences().into_iter();
-    let own = all.filter(|one| one.node == node.id() && one.halt.is_some() == halted);
-    own.map(|one| one.to_string()).collect()
-}
-
-/// How many more nodes may fail before some group loses its quorum. All but the [`healthy_nodes`] count as failed.
-#[must_use]
-pub fn survives(node: &Node, map: &ClusterMap) -> usize {
-    let healthy = healthy_nodes(node);
-    map.survives(|id| healthy.contains(&id))
-}
-
-/// This node and its linked peers, except those that are sick, are being refilled, or have a replica that is out of service.
-#[must_use]
-pub fn healthy_nodes(node: &Node) -> BTreeSet<NodeId> {
-    let (linked, hellos) = (node.connected(), node.inner.links.hellos());
-    let absences = node.router().absences();
-    let hellos = hellos.borrow();
-    let is_healthy = |&id: &NodeId| match hellos.get(&id) {
-        _ if absences.iter().any(|one| one.node == id) || !node.node_state().health.is_healthy(id) => false,
-        _ if id == node.id() => !node.is_refilling(),
-        peer => peer.is_some_and(|peer| peer.formed),
-    };
-    linked.into_iter().chain([node.id()]).filter(is_healthy).collect()
-}
-
-/// The nodes and links that are sick, as far as this node hears of them.
-#[must_use]
-pub fn findings(node: &Node) -> Vec<Finding> {
-    node.node_state().health.findings(&node.connected())
-}
-
-/// Whether clients should be kept away from this node or a peer, because it is sick and the others can do without it.
-#[must_use]
-pub fn is_drained(node: &Node, id: NodeId) -> bool {
-    node.node_state().health.is_drained(id)
-}
-
-/// The groups that no node archives, in a cluster with an archive.
-#[must_use]
-pub fn unarchived(node: &Node) -> Vec<String> {
-    let groups = node.node_state().coverage.unarchived();
-    groups.iter().map(ToString::to_string).collect()
 }
 
 fn backup_age_s(node: &Node) -> Option<u64> {
@@ -279,77 +190,4 @@ fn missing_newcomers(node: &Node) -> BTreeMap<NodeId, String> {
 #[must_use]
 pub fn round_trip(node: &Node, peer: NodeId) -> Option<Duration> {
     node.node_state().health.delays.shortest(Delay::RoundTrip(peer))
-}
-
-fn memory_status(node: &Node) -> MemoryStatus {
-    let (evicted, expired) = node.gone();
-    let used = node.memory_used();
-    let evictable = node.memory_evictable().min(used);
-    MemoryStatus {
-        used,
-        evictable,
-        protected: used - evictable,
-        limit: node.settings().maxmemory(),
-        policy: node.settings().maxmemory_policy().name(),
-        full: memory_is_full(node),
-        refuses: memory_refuses_writes(node),
-        evicted,
-        expired,
-    }
-}
-
-fn memory_is_full(node: &Node) -> bool {
-    let limit = node.settings().maxmemory();
-    // Without any command to judge, the machine's memory alone decides.
-    limit > 0 && node.memory_used() >= limit || node.node_state().memory.refuses(&[])
-}
-
-/// Whether writes that need memory are refused, because it is full and no key may be evicted.
-#[must_use]
-pub fn memory_refuses_writes(node: &Node) -> bool {
-    memory_is_full(node) && node.memory_evictable() == 0
-}
-
-/// The groups with a leader that refuse writes: without the full disks, no majority is left.
-#[must_use]
-pub fn unwritable(node: &Node) -> Vec<FullGroup> {
-    let full = node.router().full_disks().into_iter();
-    let full: BTreeSet<NodeId> = full.map(|(id, _)| id).collect();
-    if full.is_empty() {
-        return Vec::new();
-    }
-    let (map, linked) = (node.known_map(), node.connected());
-    let takes_writes = |id: &&NodeId| !full.contains(*id) && (**id == node.id() || linked.contains(*id));
-    let refuses = |voters: &[NodeId]| {
-        let has_full = voters.iter().any(|id| full.contains(id));
-        has_full && voters.iter().filter(takes_writes).count() * 2 <= voters.len()
-    };
-    let groups = map.groups.iter();
-    let groups = groups.filter(|(group, voters)| refuses(voters) && node.leader(**group).is_some());
-    groups
-        .map(|(group, voters)| FullGroup {
-            group: group.to_string(),
-            full: voters.iter().copied().filter(|id| full.contains(id)).collect(),
-        })
-        .collect()
-}
-
-/// The groups that this node can't use, with the replicas that it has no link to.
-#[must_use]
-pub fn lost(node: &Node) -> Vec<LostGroup> {
-    let (map, linked) = (node.known_map(), node.connected());
-    let is_away = |id: &NodeId| *id != node.id() && !linked.contains(id);
-    let all = node.all_groups().into_iter();
-    let lost = all.filter(|&group| node.leader(group).is_none());
-    lost.map(|group| {
-        // Sorted, because the map has them in the order in which they should lead.
-        let mut replicas = map.replicas(group);
-        replicas.sort_unstable();
-        LostGroup {
-            group: group.to_string(),
-            absent: replicas.iter().copied().filter(is_away).collect(),
-            replicas,
-        }
-    })
-    .collect()
 }

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::health::{Cause, Delay, Finding, Health, Pauses, Surroundings};
+use super::members;
+use crate::health::{Cause, Delay, Health, Pauses, Sick, Surroundings};
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::NodeId;
 use quorate_raft::{Group, Links};
 use quorate_storage::Journal;
 
@@ -51,6 +52,7 @@ impl HealthWatch {
         unreached.retain(|node, _| map.nodes.contains_key(node));
         self.health.examine(Surroundings {
             boot: self.boot,
+            members: map.nodes.len(),
             linked,
             detours: self.links.detours(),
             stalled,
@@ -68,23 +70,28 @@ impl HealthWatch {
 
     /// Whether each group of this node has a healthy quorum without it.
     fn is_dispensable<'a>(&self, unreached: impl Iterator<Item = &'a NodeId>) -> bool {
-        let (mut healthy, map) = (self.router.electable(), self.router.map().get());
-        healthy.retain(|&node| self.health.is_healthy(node));
-        healthy.extend(unreached);
-        let goes_on = |(&group, voters): (&GroupId, &Vec<NodeId>)| {
-            let working = voters
-                .iter()
-                .filter(|&&node| healthy.contains(&node) && !self.router.is_absent(node, group));
-            !voters.contains(&self.router.me()) || 2 * working.count() > voters.len()
+        let (usable, map, me) = (
+            members::usable(&self.router, &self.health),
+            self.router.map().get(),
+            self.router.me(),
+        );
+        let mut healthy: Vec<NodeId> = unreached.copied().collect();
+        healthy.extend(
+            map.nodes
+                .keys()
+                .filter(|&&node| node != me && usable.counts(node)),
+        );
+        let goes_on = |voters: &Vec<NodeId>| {
+            !voters.contains(&me)
+                || 2 * voters.iter().filter(|node| healthy.contains(node)).count() > voters.len()
         };
-        !healthy.is_empty() && map.groups.iter().all(goes_on)
+        !healthy.is_empty() && map.groups.values().all(goes_on)
     }
 
-    fn log(&self, logged: &mut Vec<Finding>) {
+    fn log(&self, logged: &mut Vec<Sick>) {
         let linked = self.links.connected();
-        let all = self.health.findings(&linked);
-        let is_in =
-            |some: &[Finding], one: &Finding| some.iter().any(|other| other.subject() == one.subject());
+        let all = self.health.sick(&linked);
+        let is_in = |some: &[Sick], one: &Sick| some.iter().any(|other| other.subject() == one.subject());
         for new in all.iter().filter(|one| !is_in(logged, one)) {
             tracing::warn!("{new}. {}", new.advice());
         }

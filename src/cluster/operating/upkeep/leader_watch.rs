@@ -20,14 +20,14 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
-use super::loads::Loads;
+use super::loads::{CALM, Loads};
 use super::outage::Outage;
 use crate::health::{Health, Heard};
 use crate::rpc::agreed::{Agreed, HOME};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::{self, KnownUsers};
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::payloads::{LogEnd, Pulse};
+use crate::rpc::payloads::{FullPulse, LogEnd, Pulse};
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
@@ -127,13 +127,32 @@ impl LeaderWatch {
         if fast.is_empty() { slow } else { fast }
     }
 
+    /// This node's answer to [`PeerRequest::PulseWithReport`].
+    pub(crate) fn full_pulse(&self, asker: NodeId) -> FullPulse {
+        let (report, contact_ms) = self.health().own_report();
+        FullPulse {
+            pulse: self.pulse(),
+            load: self.own_load(),
+            lag_us: self.health().lag().as_micros() as u64,
+            has_slow_disk: self.health().delays.slowness(&[]).sync_ms.is_some(),
+            vitals: self.health().vitals(asker),
+            report,
+            contact_ms,
+        }
+    }
+
     /// This node's answer to [`PeerRequest::PulseWithVitals`], or without an asker to [`PeerRequest::PulseWithLoad`].
     pub(crate) fn pulse_for(&self, asker: Option<NodeId>) -> PeerReply {
-        let (pulse, load) = (self.pulse(), self.own_load());
-        let has_slow_disk = self.health().delays.slowness(&[]).sync_ms.is_some();
+        let FullPulse {
+            pulse,
+            load,
+            has_slow_disk,
+            vitals,
+            ..
+        } = self.full_pulse(asker.unwrap_or(self.inner.me));
         match asker {
-            Some(asker) => {
-                PeerReply::PulseWithVitals(pulse, load, has_slow_disk, Box::new(self.health().vitals(asker)))
+            Some(_) => {
+                PeerReply::PulseWithVitals(pulse, load, has_slow_disk, Box::new(vitals.for_older_peer()))
             }
             None => PeerReply::PulseWithLoad {
                 pulse,
@@ -344,6 +363,7 @@ impl LeaderWatch {
     async fn ask_peer(&self, peer: NodeId, router: &Router) -> Option<(NodeId, u64)> {
         let begun = Instant::now();
         let mut newer = [
+            PeerRequest::PulseWithReport(self.inner.me),
             PeerRequest::PulseWithVitals(self.inner.me),
             PeerRequest::PulseWithLoad,
         ]
@@ -356,28 +376,22 @@ impl LeaderWatch {
         if self.health().is_doubtful(begun.elapsed(), &router.linked()) {
             router.doubt_link(peer);
         }
-        let (pulse, load, has_slow_disk, vitals) = match answer {
-            Ok(Ok(PeerReply::PulseWithVitals(pulse, load, has_slow_disk, vitals))) => {
-                (pulse, load, has_slow_disk, Some(vitals))
-            }
-            Ok(Ok(PeerReply::PulseWithLoad {
-                pulse,
-                load,
-                has_slow_disk,
-            })) => (pulse, load, has_slow_disk, None),
-            Ok(Ok(PeerReply::Pulse(pulse))) => (pulse, None, false, None),
+        let Some((pulse, load, heard)) = answer.ok().and_then(Result::ok).and_then(unpack) else {
             // The peer did not answer in time, or is still starting.
-            _ => {
-                self.health().hear(peer, begun.elapsed(), None);
-                return None;
-            }
+            self.health().hear(peer, begun.elapsed(), None);
+            return None;
         };
+        let (is_busy, lag) = (
+            load.max(self.own_load()) >= Some(CALM),
+            heard.lag.max(self.health().lag()),
+        );
         self.health().hear(
             peer,
             begun.elapsed(),
             Some(Heard {
-                has_slow_disk,
-                vitals,
+                is_busy,
+                lag,
+                ..heard
             }),
         );
         if let Some(percent) = load {
@@ -403,9 +417,38 @@ impl LeaderWatch {
     }
 }
 
+/// The parts of an answer to a pulse, in whichever form the peer's release gives it.
+fn unpack(reply: PeerReply) -> Option<(Pulse, Option<u8>, Heard)> {
+    let heard = |has_slow_disk, vitals| Heard {
+        has_slow_disk,
+        vitals,
+        ..Heard::default()
+    };
+    Some(match reply {
+        PeerReply::PulseWithReport(full) => {
+            let heard = Heard {
+                report: Some(full.report),
+                contact_ms: full.contact_ms,
+                lag: Duration::from_micros(full.lag_us),
+                ..heard(full.has_slow_disk, Some(Box::new(full.vitals)))
+            };
+            (full.pulse, full.load, heard)
+        }
+        PeerReply::PulseWithVitals(pulse, load, has_slow_disk, vitals) => {
+            (pulse, load, heard(has_slow_disk, Some(vitals)))
+        }
+        PeerReply::PulseWithLoad {
+            pulse,
+            load,
+            has_slow_disk,
+        } => (pulse, load, heard(has_slow_disk, None)),
+        PeerReply::Pulse(pulse) => (pulse, None, Heard::default()),
+        _ => return None,
+    })
+}
+
 /// The message about a clock that is `by` milliseconds ahead of the other nodes' clocks, or behind if negative.
-#[must_use]
-pub(crate) fn clock_is_off(by: i64) -> String {
+fn clock_is_off(by: i64) -> String {
     let way = if by > 0 { "ahead of" } else { "behind" };
     let seconds = by.unsigned_abs() / 1000;
     format!(

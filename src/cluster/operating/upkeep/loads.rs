@@ -1,4 +1,4 @@
-//! How busy the threads of this node and of its peers are, for the choice of leaders (`leaders.rs`). Peers tell it with their pulse
+//! How busy the threads of this node and of its peers are, for the choice of leaders (`leaders/`). Peers tell it with their pulse
 //! (`leader_watch.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
@@ -19,7 +19,7 @@ const KNOWN_FOR: Duration = Duration::from_secs(5);
 /// A node is busy from this percentage on.
 pub(super) const BUSY: u8 = 85;
 /// It stays so until it has been below this percentage for [`CALM_FOR`]. Otherwise it would get back each leader that it hands over.
-const CALM: u8 = 75;
+pub(super) const CALM: u8 = 75;
 const CALM_FOR: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,9 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
+use super::members;
+use crate::findings::Usable;
+use crate::health::Health;
 use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
@@ -33,6 +36,7 @@ const ANSWER: Duration = Duration::from_secs(1);
 pub(crate) struct Planning {
     pub router: Router,
     pub memory: Memory,
+    pub health: Health,
     /// See [`Seen::replace_after_ms`].
     pub replace_after_ms: Option<u64>,
     /// Whether a second node gets a replica of every group, instead of half of the groups.
@@ -44,6 +48,7 @@ pub(crate) struct Planning {
 struct Watch {
     since: Instant,
     away: BTreeMap<NodeId, Instant>,
+    sick: BTreeMap<NodeId, Instant>,
     sizes: Sizes,
     slot_bytes: BTreeMap<u16, u64>,
     room: BTreeMap<NodeId, u64>,
@@ -70,12 +75,14 @@ impl Planning {
         let watch = watch.get_or_insert_with(|| Watch {
             since: Instant::now(),
             away: BTreeMap::new(),
+            sick: BTreeMap::new(),
             sizes: Sizes::default(),
             slot_bytes: BTreeMap::new(),
             room: BTreeMap::new(),
             measured: None,
         });
         watch.look(&map, &self.router).await;
+        watch.note_sick(&map, &members::usable(&self.router, &self.health));
         watch.measure(&self.router, &self.memory).await;
         if watch.since.elapsed() < LOOKS_FIRST {
             return;
@@ -85,6 +92,7 @@ impl Planning {
         let seen = Seen {
             now,
             away: watch.away.iter().map(|(&node, at)| (node, since(at))).collect(),
+            sick: watch.sick.iter().map(|(&node, at)| (node, since(at))).collect(),
             replace_after_ms: self.replace_after_ms,
             full: self
                 .router
@@ -160,6 +168,15 @@ impl Watch {
         self.away.retain(|node, _| away.contains(node));
         for node in away {
             self.away.entry(node).or_insert_with(Instant::now);
+        }
+    }
+
+    /// A sick node that drops out is still sick.
+    fn note_sick(&mut self, map: &ClusterMap, usable: &Usable) {
+        self.sick
+            .retain(|&node, _| map.nodes.contains_key(&node) && !usable.counts(node));
+        for &node in map.nodes.keys().filter(|&&node| usable.is_sick(node)) {
+            self.sick.entry(node).or_insert_with(Instant::now);
         }
     }
 

@@ -110,6 +110,12 @@ impl Memory {
         self.inner.used.clone()
     }
 
+    /// The bytes that keys may take within the machine's memory. `None`: unknown.
+    #[must_use]
+    pub(crate) fn machine_bound(&self) -> Option<u64> {
+        self.inner.guard.bound()
+    }
+
     /// Memory of the machine or container. `None`: unknown.
     #[must_use]
     pub(crate) fn limit(&self) -> Option<u64> {

@@ -92,9 +92,8 @@ fn as_master(node: &Node, replicas: &[Following], last: u64) -> Vec<Line> {
         format!("ip={host},port={port},state={state},offset={offset},lag={lag}")
     });
     let map = node.known_map();
-    let peers = status::healthy_nodes(node)
-        .into_iter()
-        .filter(|&id| id != node.id());
+    let usable = node.usable();
+    let peers = (map.nodes.keys().copied()).filter(|&id| id != node.id() && usable.counts(id));
     let peers = peers.filter_map(|id| {
         let Endpoint { host, port } = Endpoint::of(map.nodes.get(&id)?);
         Some(format!("ip={host},port={port},state=online,offset={last},lag=0"))

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::shared::Shared;
 use quorate_base::NodeId;
-use quorate_cluster::{HostMasters, Node, status};
+use quorate_cluster::{HostMasters, Node};
 use quorate_machine::map::{ClusterMap, Member};
 
 /// Clients listen to this channel to hear of another master.
@@ -113,8 +113,9 @@ impl Switches {
     pub(crate) fn look(&mut self, node: &Node, shared: &Shared) {
         let mut alive = shared.alive.look(&node.connected(), Instant::now());
         alive.insert(node.id());
-        let now = Masters::of(&node.known_map(), &alive, &node.connected())
-            .without(|id| status::is_drained(node, id));
+        let usable = node.usable();
+        let now =
+            Masters::of(&node.known_map(), &alive, &node.connected()).without(|id| usable.is_drained(id));
         if now == self.last {
             return;
         }

@@ -19,10 +19,9 @@ use super::{Admin, Unavailable};
 use crate::commands::status::Status;
 use crate::commands::{self, nodes, txn};
 use crate::observe::hot_keys::HotKey;
-use quorate_base::{GroupId, Millis, NodeId, Policy};
-use quorate_cluster::{
-    Fault, Node, NodeRow, Presence, Problem, ShardShare, Signs, TrafficPoint, headline, map, problems, status,
-};
+use quorate_base::{GroupId, Millis, NodeId};
+use quorate_cluster::findings::{Finding, Severity, Verdict};
+use quorate_cluster::{Node, ShardShare, TrafficPoint, map, status};
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/style.css");
@@ -137,7 +136,7 @@ struct Data {
     /// The node's clock.
     at: Millis,
     headline: String,
-    problems: Vec<Problem>,
+    problems: Vec<Finding>,
     groups: Option<Vec<GroupRow>>,
     /// As `/status`.
     status: Option<Status>,
@@ -147,8 +146,6 @@ struct Data {
     others: Option<BTreeMap<NodeId, Vec<TrafficPoint>>>,
     /// As `/nodes`.
     nodes: Option<Value>,
-    /// Whether keys are evicted when memory is full, which is then no fault.
-    evicts: bool,
     /// As `/plan`.
     plan: Option<Value>,
     /// As `TXN LIST`.
@@ -201,26 +198,22 @@ async fn data(
         OptionFuture::from(sight.has(Part::Plan).then(|| map::known_plan(node))),
         OptionFuture::from(sight.has(Part::Transactions).then(|| txn::unfinished(node))),
     );
-    let mut signs = signs(node, rows.as_deref().unwrap_or_default());
-    let unread = Fault::of_replies(admin.shared.outputs.bytes() as u64).filter(|_| sees_groups);
-    signs
-        .faults
-        .extend(unread.map(|fault| (format!("node {}", node.id()), fault)));
-    let problems = problems(&signs);
+    let verdict = own
+        .as_ref()
+        .map_or_else(|| public_verdict(node), |own| own.node.verdict.clone());
     let sees_commands = sight.has(Part::Commands);
     let data = Data {
         node: node.id(),
         cluster: node.config().cluster.name.clone(),
         version: env!("CARGO_PKG_VERSION"),
         at: node.now(),
-        headline: headline(&problems),
-        problems,
+        headline: verdict.headline(),
         groups: own.as_ref().map(|own| groups(node, &own.node.ring)),
         status: own,
         hour: sees_groups.then(|| admin.shared.history.newest(steps)),
         others,
-        nodes: rows.map(|rows| nodes::as_json(&nodes::listed_nodes(&rows))),
-        evicts: evicts(node),
+        nodes: rows.map(|rows| nodes::as_json(&nodes::listed_nodes(&rows, &verdict))),
+        problems: verdict.findings,
         plan: plan.map(|rows| nodes::as_json(&nodes::listed_plan(&rows))),
         transactions: transactions.map(|list| nodes::as_json(&list)),
         slow: sees_commands
@@ -230,76 +223,17 @@ async fn data(
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(data)).into_response())
 }
 
-/// Whether full memory has keys evicted. A policy for keys that expire doesn't, once all of them are gone.
-fn evicts(node: &Node) -> bool {
-    node.settings().maxmemory_policy() != Policy::NoEviction && !status::memory_refuses_writes(node)
-}
-
-/// What may be wrong, by what this node and those that answer it say. Without `rows`, only what the health checks tell everybody.
-fn signs(node: &Node, rows: &[NodeRow]) -> Signs {
-    let readiness = status::readiness(node);
-    let name = |id: NodeId| format!("node {id}");
-    let others_reach = |id: NodeId| {
-        let mut rows = rows.iter();
-        rows.any(|row| row.id == id && row.presence == Presence::Silent)
-    };
-    let silent = readiness.missing.into_iter().map(|missing| {
-        let but = if others_reach(missing.node) {
-            ", though other nodes are connected to it"
-        } else {
-            ""
-        };
-        (name(missing.node), Fault::Silent(format!("{}{but}", missing.why)))
-    });
-    let mut faults: Vec<(String, Fault)> = silent.collect();
-    faults.extend(
-        readiness
-            .findings
-            .iter()
-            .map(|&one| Fault::of_finding(one.into())),
-    );
-    faults.extend(readiness.absences.iter().map(|one| match one.halt {
-        Some(_) => (name(one.node), Fault::Halted(one.to_string())),
-        None => (name(one.node), Fault::Replaying(one.to_string())),
-    }));
-    let full = readiness.full_disks.iter();
-    faults.extend(full.map(|(id, _)| (name(*id), Fault::DiskFull)));
-    let own = readiness
-        .full_memory
-        .then(|| (name(node.id()), Fault::MemoryFull));
-    faults.extend(own);
-    let own = readiness.clock_off.map(|by| (node.id(), by));
-    let mut clocks: Vec<(NodeId, i64)> = own.into_iter().collect();
-    for row in rows {
-        let Presence::Up(about) = &row.presence else {
-            continue;
-        };
-        if about.memory_full && !evicts(node) && row.id != node.id() {
-            faults.push((name(row.id), Fault::MemoryFull));
-        }
-        if about.refilling {
-            faults.push((name(row.id), Fault::Refilling));
-        }
-        let certificate = about.certificate_expires_s.and_then(Fault::of_certificate);
-        let more = certificate.into_iter().chain(Fault::of_slowness(&about.slow));
-        faults.extend(more.map(|fault| (name(row.id), fault)));
-        clocks.extend(
-            about
-                .clock_off
-                .filter(|_| row.id != node.id())
-                .map(|by| (row.id, by)),
-        );
+/// Only outages have advice here, since other advice may name files and users.
+fn public_verdict(node: &Node) -> Verdict {
+    let mut verdict = status::verdict(node);
+    for finding in verdict
+        .findings
+        .iter_mut()
+        .filter(|it| it.severity != Severity::Outage)
+    {
+        finding.look.clear();
     }
-    let clocks = clocks.into_iter();
-    faults.extend(clocks.map(|(id, ms)| (name(id), Fault::ClockOff(ms / 1000))));
-    Signs {
-        lost: status::lost(node),
-        groups: node.all_groups().len(),
-        unwritable: status::unwritable(node),
-        unarchived: status::unarchived(node),
-        log_time_ahead_s: node.log_time_ahead().map(|ms| ms / 1000),
-        faults,
-    }
+    verdict
 }
 
 /// All groups of the cluster, coordinators first.

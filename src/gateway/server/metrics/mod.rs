@@ -5,6 +5,7 @@
 
 mod clients;
 mod feeds;
+mod findings;
 mod released;
 mod replicas;
 mod resources;
@@ -20,6 +21,7 @@ pub(crate) fn page(node: &Node, shared: &Shared) -> String {
     resources::write(&mut page, node, shared, &status);
     clients::write(&mut page, node, shared);
     replicas::write(&mut page, node, &status);
+    findings::write(&mut page, &status);
     feeds::write(&mut page, node);
     page.into_text()
 }

@@ -31,7 +31,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
     page.gauge(
         "quorate_peers_connected",
         "Connected peers",
-        status.connected.len(),
+        node.connected().len(),
     );
     page.gauge(
         "quorate_ready",
@@ -46,22 +46,22 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
     page.gauge(
         "quorate_clock_off_milliseconds",
         "Same as quorate_clock_off_seconds",
-        readiness.clock_off.unwrap_or(0),
+        node.clock_off().unwrap_or(0),
     );
     page.gauge(
         "quorate_disk_free_bytes",
         "Bytes free on the disk",
-        status.disk.free,
+        status.report.disk.free,
     );
     page.gauge(
         "quorate_disk_reserve_bytes",
         "Bytes that must be free on the disk, or writes are refused",
-        status.disk.reserve,
+        status.report.disk.reserve,
     );
     page.gauge(
         "quorate_disk_refuses_writes",
         "1 if this node refuses writes because its disk is full",
-        u8::from(status.disk.refuses),
+        u8::from(status.report.disk.refuses),
     );
     write_groups(page, status);
 }

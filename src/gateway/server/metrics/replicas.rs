@@ -7,10 +7,10 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let replicas = status::replica_figures(node);
     write_replication(page, status, &replicas);
     write_shards(page, &replicas);
-    write_findings(page, status);
+    let connected = node.connected();
     let peers = node.known_map().nodes.keys().copied().collect::<Vec<_>>();
     let linked = peers.iter().filter(|&&peer| peer != node.id()).map(|peer| {
-        let is_linked = status.connected.contains(peer);
+        let is_linked = connected.contains(peer);
         (labels(&[("peer", &peer.to_string())]), u8::from(is_linked))
     });
     page.gauges(
@@ -18,7 +18,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         "1 if this node is connected to the peer",
         linked,
     );
-    let round_trips = status.connected.iter().filter_map(|&peer| {
+    let round_trips = connected.iter().filter_map(|&peer| {
         Some((
             labels(&[("peer", &peer.to_string())]),
             status::round_trip(node, peer)?.as_secs_f64(),
@@ -32,7 +32,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     page.gauge(
         "quorate_halted_replicas",
         "Replicas on this node that are halted at a log entry",
-        status.halted.len(),
+        status.report.halted.len(),
     );
     let moves = status::moves(node);
     page.gauge(
@@ -44,27 +44,6 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         "quorate_move_age_seconds",
         "Age of the oldest replica move or slot migration in progress",
         moves.longest.as_secs_f64(),
-    );
-}
-
-fn write_findings(page: &mut Page, status: &NodeStatus) {
-    let (mut nodes, mut links) = (Vec::new(), Vec::new());
-    for finding in &status.findings {
-        let (node, cause) = (finding.node.to_string(), ("cause", finding.cause.as_str()));
-        match finding.peer {
-            None => nodes.push((labels(&[("sick_node", &node), cause]), 1)),
-            Some(peer) => links.push((labels(&[("from", &node), ("to", &peer.to_string()), cause]), 1)),
-        }
-    }
-    page.gauges(
-        "quorate_node_sick",
-        "1 for each node that is sick or recovering, as far as this node knows",
-        nodes,
-    );
-    page.gauges(
-        "quorate_link_relayed",
-        "1 for each link that goes through a third node, as far as this node knows",
-        links,
     );
 }
 

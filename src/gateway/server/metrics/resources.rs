@@ -87,7 +87,7 @@ fn write_sessions(page: &mut Page, node: &Node) {
 
 fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus, log: u64) {
     let by = [
-        ("keys", status.memory.used),
+        ("keys", status.report.memory.used),
         ("log", log),
         ("replies", shared.outputs.bytes() as u64),
         ("requests", shared.large.bytes() as u64),
@@ -100,17 +100,17 @@ fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStat
     page.gauge(
         "quorate_memory_limit_bytes",
         "The setting maxmemory for keys and values; 0 is no limit",
-        status.memory.limit,
+        status.report.memory.limit,
     );
     page.gauge(
         "quorate_memory_evictable_bytes",
         "Memory of keys that may be evicted",
-        status.memory.evictable,
+        status.report.memory.evictable,
     );
     page.gauge(
         "quorate_memory_protected_bytes",
         "Memory of keys that may not be evicted",
-        status.memory.protected,
+        status.report.memory.protected,
     );
     page.gauge(
         "quorate_machine_memory_bytes",
@@ -120,12 +120,12 @@ fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStat
     page.gauge(
         "quorate_memory_full",
         "1 if memory is full, so that writes are refused or evict keys",
-        u8::from(status.memory.full),
+        u8::from(status.report.memory.full),
     );
     page.gauge(
         "quorate_memory_refuses_writes",
         "1 if memory is full and no key may be evicted, so that writes are refused",
-        u8::from(status::memory_refuses_writes(node)),
+        u8::from(status.report.memory.refuses),
     );
 }
 

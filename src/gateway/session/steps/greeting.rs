@@ -37,9 +37,8 @@ impl Session {
         if !self.node.knows_segments() {
             return Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL));
         }
-        let readiness = status::readiness(&self.node);
-        if !readiness.can_serve {
-            return Reply::err(format!("CLUSTERDOWN {}", readiness.in_words()));
+        if !status::readiness(&self.node).can_serve {
+            return Reply::err(format!("CLUSTERDOWN {}", status::verdict(&self.node).in_words()));
         }
         if let Some(address) = proxy {
             self.client.note_proxy(text(address));

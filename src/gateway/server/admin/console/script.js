@@ -75,6 +75,14 @@ function showSurvival(survives) {
   else showTile("survives", `${survives} ${survives === 1 ? "failure" : "failures"}`, "of nodes, right now", "good");
 }
 
+/** Each zone comes with the reason why the cluster needs it, or with null. */
+function showZones(zones) {
+  const needed = zones.filter(([, why]) => why !== null).map(([zone]) => zone);
+  if (zones.length < 2) showTile("zones", null);
+  else if (needed.length === 0) showTile("zones", "any zone", "right now", "good");
+  else showTile("zones", `${zones.length - needed.length} of ${zones.length} zones`, `not ${needed.join(", ")}`, "warn");
+}
+
 /** The replicas of a group on nodes that are down or unreachable. */
 const missingReplicas = (data, group) => group.replicas.filter((id) => data.nodes?.some((node) => node.id === id && node.state !== "up"));
 
@@ -82,6 +90,9 @@ function showOverview(data) {
   byId("overview").hidden = data.groups === null;
   if (data.groups === null) return;
   showSurvival(data.status?.survives);
+  showZones(Object.entries(data.status?.verdict?.zones ?? {}));
+  const standby = data.status?.standby;
+  showTile("standby", standby ? `${standby.lag_s === null ? "unknown" : span(standby.lag_s * 1000)} behind` : null, standby?.source);
   const [nodes, groups] = [data.nodes ?? [], data.groups];
   const up = nodes.filter((node) => node.state === "up");
   const down = nodes.length - up.length;
@@ -111,20 +122,12 @@ function consoleOf(node) {
   return isUsable ? `${location.protocol}//${node.admin}/console` : null;
 }
 
-function stateOf(data, node) {
+function stateOf(node) {
   if (node.state === "away") return { text: `down for ${span(node.away_ms)}`, look: "bad" };
   if (node.state === "silent") return { text: "unreachable from this node", look: "bad" };
-  const faults = [];
-  const sick = data.status?.findings?.find((finding) => finding.node === node.id && finding.peer === null);
-  if (sick) faults.push(sick.recovering ? "recovering" : "sick");
-  if (sick?.drained) faults.push("drained");
-  if (node.disk?.refuses) faults.push("disk full");
-  if (node.memory?.full && !data.evicts) faults.push("memory full");
-  if (node.refilling) faults.push("refilling from peers");
-  if (node.clock_off_s !== null && node.clock_off_s !== undefined) faults.push(`clock off by ${node.clock_off_s} s`);
-  if (node.certificate_expires_s !== null && node.certificate_expires_s <= 0) faults.push("certificate expired");
-  if (node.leaves) faults.push("leaving");
-  return faults.length > 0 ? { text: faults.join(", "), look: "warn" } : { text: "up", look: "good" };
+  const faults = [...(node.labels ?? []), ...(node.leaves ? ["leaving"] : [])];
+  if (faults.length === 0) return { text: "up", look: "good" };
+  return { text: faults.join(", "), look: node.severity === "outage" || node.severity === "danger" ? "bad" : "warn" };
 }
 
 function nodeRow(data, node) {
@@ -133,7 +136,8 @@ function nodeRow(data, node) {
   const leads = data.groups === null ? node.leads : data.groups.filter((group) => group.leader === node.id).length;
   return [
     { text: `node ${node.id}${node.zone ? ` in ${node.zone}` : ""}`, href, look: `swatch ${colour(node.id)}` },
-    stateOf(data, node),
+    stateOf(node),
+    node.why_keep ? { text: `no: ${node.why_keep}`, look: "warn" } : node.why_keep === null ? "yes" : "–",
     number(count(newest(node.id)?.commands)),
     number(micros(newest(node.id)?.p99_us)),
     number(count(leads)),

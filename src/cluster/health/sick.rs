@@ -2,24 +2,24 @@
 
 use std::fmt;
 
-use super::{Cause, Sickness};
+use super::{Cause, SickStatus, Sickness};
 use quorate_base::NodeId;
 use quorate_raft::Detour;
 
 /// A node or a link that isn't healthy. It is displayed as one sentence without a full stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Finding {
+pub enum Sick {
     Node(NodeId, Sickness),
     Link(Detour),
 }
 
-impl Finding {
+impl Sick {
     /// The node, or both ends of the link.
     #[must_use]
     pub fn subject(&self) -> (NodeId, Option<NodeId>) {
         match self {
-            Finding::Node(node, _) => (*node, None),
-            Finding::Link(detour) => (detour.from, Some(detour.to)),
+            Sick::Node(node, _) => (*node, None),
+            Sick::Link(detour) => (detour.from, Some(detour.to)),
         }
     }
 
@@ -27,15 +27,16 @@ impl Finding {
     #[must_use]
     pub fn cause(&self) -> &'static str {
         match self {
-            Finding::Link(Detour { direct_ms: None, .. }) => "cut",
-            Finding::Link(_) => "slow",
-            Finding::Node(_, sickness) => match sickness.cause {
+            Sick::Link(Detour { direct_ms: None, .. }) => "cut",
+            Sick::Link(_) => "slow",
+            Sick::Node(_, sickness) => match sickness.cause {
                 Cause::DiskStalled { .. } => "disk_stalled",
                 Cause::Throttled { .. } => "throttled",
                 Cause::DiskSlow { .. } => "disk_slow",
                 Cause::NetworkSlow { .. } => "network_slow",
                 Cause::CutOff { .. } => "cut_off",
                 Cause::CrashLoop => "crash_loop",
+                Cause::Flapping => "flapping",
             },
         }
     }
@@ -43,7 +44,7 @@ impl Finding {
     /// What to look at.
     #[must_use]
     pub fn advice(&self) -> &'static str {
-        let Finding::Node(_, sickness) = self else {
+        let Sick::Node(_, sickness) = self else {
             return "Check routes, firewalls and packet loss between the two machines, for example with `mtr`. Don't stop the relay meanwhile.";
         };
         match sickness.cause {
@@ -59,6 +60,9 @@ impl Finding {
             Cause::NetworkSlow { .. } | Cause::CutOff { .. } => {
                 "Check that machine's network and firewall, and stop no other node meanwhile."
             }
+            Cause::Flapping => {
+                "Check that machine's network, and whether the machine or the process freezes. Stop no other node meanwhile."
+            }
             Cause::CrashLoop => {
                 "Unless you have restarted it yourself, read the end of its earlier logs, and look for the OOM killer in `journalctl -k`. Stop no other node meanwhile."
             }
@@ -66,10 +70,10 @@ impl Finding {
     }
 }
 
-impl fmt::Display for Finding {
+impl fmt::Display for Sick {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
-            Finding::Link(Detour {
+            Sick::Link(Detour {
                 from,
                 to,
                 relay,
@@ -84,7 +88,7 @@ impl fmt::Display for Finding {
                 }?;
                 write!(f, ", so node {relay} relays their traffic")
             }
-            Finding::Node(node, sickness) => {
+            Sick::Node(node, sickness) => {
                 write!(
                     f,
                     "Node {node} {} ",
@@ -107,8 +111,29 @@ impl fmt::Display for Finding {
                         write!(f, "a cut link to node {from}, which no relay gets around")
                     }
                     Cause::CrashLoop => write!(f, "a crash loop"),
+                    Cause::Flapping => write!(f, "repeated dropouts from the cluster"),
                 }
             }
+        }
+    }
+}
+
+impl From<Sick> for SickStatus {
+    fn from(sick: Sick) -> SickStatus {
+        let (node, peer) = sick.subject();
+        let (recovering, drained, relay) = match sick {
+            Sick::Node(_, sickness) => (sickness.is_recovering, sickness.is_drained, None),
+            Sick::Link(detour) => (detour.is_recovering, false, Some(detour.relay)),
+        };
+        SickStatus {
+            node,
+            peer,
+            relay,
+            cause: sick.cause().into(),
+            recovering,
+            drained,
+            what: sick.to_string(),
+            look: sick.advice().into(),
         }
     }
 }

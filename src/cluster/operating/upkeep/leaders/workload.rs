@@ -1,4 +1,4 @@
-//! Decides which node should lead a group: the one whose clients send most of its writes, if there is one;
+//! Chooses among the replicas that are fit to lead a group: the one whose clients send most of its writes, if there is one;
 //! otherwise the one that the placement prefers.
 //!
 //! A gateway that leads a group doesn't forward its clients' writes, which saves a third of the processor time
@@ -19,12 +19,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::loads::{BUSY, Load};
+use crate::operating::upkeep::loads::{BUSY, Load};
 use crate::rpc::writers::Writes;
 use quorate_base::{GroupId, NodeId};
 
 const WRITES_MIN: u64 = 16;
-/// Leadership moves towards the writes after so many checks with enough of them have found the same node, and away from a
+/// Workloadhip moves towards the writes after so many checks with enough of them have found the same node, and away from a
 /// busy node after so many in a row have found it busy.
 const LOOKS: u32 = 2;
 /// If other nodes have written much recently, it takes so many checks without a pause.
@@ -49,7 +49,7 @@ fn writes_a_second_min(shards: usize) -> f64 {
 
 /// The groups that are led here, with what their last checks have found.
 #[derive(Debug, Default)]
-pub(crate) struct Leaders {
+pub(crate) struct Workload {
     tenures: BTreeMap<GroupId, Tenure>,
     /// The loads that are known in this check.
     loads: BTreeMap<NodeId, Load>,
@@ -99,6 +99,19 @@ pub(crate) struct Candidates<'a> {
     pub eligible: &'a [NodeId],
 }
 
+/// Why a node should lead.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Motive {
+    Placement,
+    Writes,
+    /// It leads, and needs more checks.
+    Undecided,
+    /// It leads, and this better one is busy.
+    TargetBusy(NodeId),
+    /// The leader is busy.
+    Busy,
+}
+
 #[derive(Debug)]
 struct Tenure {
     since: Instant,
@@ -109,10 +122,12 @@ struct Tenure {
     sought: Option<(NodeId, u32)>,
     /// The number of checks since the last pause.
     unbroken: u32,
+    /// The number of checks in a row that have found the leader far from a quorum.
+    far: u32,
 }
 
-impl Leaders {
-    /// Records whether this node leads the group. Call it more often than [`Leaders::look`], which needs to
+impl Workload {
+    /// Records whether this node leads the group. Call it more often than [`Workload::look`], which needs to
     /// know since when the node leads.
     pub(crate) fn see(&mut self, group: GroupId, leads: bool, now: Instant) {
         if !leads {
@@ -125,7 +140,16 @@ impl Leaders {
             written: now,
             sought: None,
             unbroken: 0,
+            far: 0,
         });
+    }
+
+    /// Returns how many checks in a row have found the leader far from a quorum.
+    pub(crate) fn count_far(&mut self, group: GroupId, is_far: bool) -> u32 {
+        self.tenures.get_mut(&group).map_or(0, |tenure| {
+            tenure.far = if is_far { tenure.far.saturating_add(1) } else { 0 };
+            tenure.far
+        })
     }
 
     /// Begins a check of all groups. `has_surplus`: `me` leads more groups than the placement gives it.
@@ -173,14 +197,14 @@ impl Leaders {
         candidates: Candidates<'_>,
         writes: &Writes,
         now: Instant,
-    ) -> NodeId {
+    ) -> (NodeId, Motive) {
         let Some(tenure) = self.tenures.get_mut(&group) else {
-            return me;
+            return (me, Motive::Undecided);
         };
         let seconds = now.duration_since(tenure.looked).as_secs_f64();
         tenure.looked = now;
         if now.duration_since(tenure.since) < NEW {
-            return me;
+            return (me, Motive::Undecided);
         }
         let (preferred, since) = (candidates.preferred, tenure.since);
         let recent = self.recent.entry(group).or_default();
@@ -188,26 +212,31 @@ impl Leaders {
             recent.add(node, writes);
         }
         let writes_min = writes_a_second_min(self.shards) * seconds;
-        let wanted = match tenure.look(me, candidates, writes, recent, writes_min) {
+        let (wanted, mut motive) = match tenure.look(me, candidates, writes, recent, writes_min) {
             Some(wanted) => wanted,
-            None if self.own_writes.contains_key(&group) && recent.has_share(me, 0.25) => me,
-            None => preferred,
+            None if self.own_writes.contains_key(&group) && recent.has_share(me, 0.25) => {
+                (me, Motive::Writes)
+            }
+            None => (preferred, Motive::Placement),
         };
         if wanted != me {
             self.own_writes.remove(&group);
             if !(self.is_busy(wanted) && self.has_more_room(me, wanted, STAY_GAP)) {
-                return wanted;
+                return (wanted, motive);
             }
+            motive = Motive::TargetBusy(wanted);
         }
         let handed_back = self.handed_back.get(&group);
         let has_returned = handed_back.is_some_and(|&at| at < since && now < at + HAND_BACK_AGAIN);
-        let has_room = !self.is_busy(preferred) && self.has_more_room(preferred, me, HAND_BACK_GAP);
+        let has_room = candidates.eligible.contains(&preferred)
+            && !self.is_busy(preferred)
+            && self.has_more_room(preferred, me, HAND_BACK_GAP);
         if !self.may_hand_back || !has_room || has_returned {
-            return me;
+            return (me, motive);
         }
         self.may_hand_back = false;
         self.handed_back.insert(group, now);
-        preferred
+        (preferred, Motive::Busy)
     }
 
     fn is_busy(&self, node: NodeId) -> bool {
@@ -230,7 +259,7 @@ impl Tenure {
         writes: &Writes,
         recent: &Recent,
         writes_min: f64,
-    ) -> Option<NodeId> {
+    ) -> Option<(NodeId, Motive)> {
         let Candidates { preferred, eligible } = candidates;
         let all: u64 = writes.values().sum();
         if all < WRITES_MIN || (all as f64) < writes_min {
@@ -249,10 +278,18 @@ impl Tenure {
             self.sought = Some((node, looks));
             let moves =
                 looks >= LOOKS && recent.has_share(node, 0.75) || looks.min(self.unbroken) >= LASTING_LOOKS;
-            return Some(if moves { node } else { me });
+            return Some(if moves {
+                (node, Motive::Writes)
+            } else {
+                (me, Motive::Undecided)
+            });
         }
         self.sought = None;
-        Some(if of(&me) * 2 >= all { me } else { preferred })
+        Some(if of(&me) * 2 >= all {
+            (me, Motive::Writes)
+        } else {
+            (preferred, Motive::Placement)
+        })
     }
 }
 
@@ -271,14 +308,14 @@ mod tests {
 
     /// A group that node 1 leads and for which the placement prefers node 2.
     struct Group {
-        leaders: Leaders,
+        leaders: Workload,
         now: Instant,
     }
 
     impl Group {
         fn new() -> Group {
             let mut group = Group {
-                leaders: Leaders::default(),
+                leaders: Workload::default(),
                 now: Instant::now(),
             };
             group.leaders.see(GROUP, true, group.now);
@@ -291,7 +328,7 @@ mod tests {
             let sent = writes.get(&1).map(|&own| (GROUP, own));
             self.leaders
                 .note_sent(1, &sent.into_iter().collect(), LOOK, self.now);
-            self.leaders.look(GROUP, 1, CANDIDATES, &writes, self.now)
+            self.leaders.look(GROUP, 1, CANDIDATES, &writes, self.now).0
         }
 
         /// A check in which all writes come from `gateway`, and nodes have these loads in percent.
@@ -351,6 +388,7 @@ mod tests {
             group
                 .leaders
                 .look(other, 1, CANDIDATES, &[(1, 5000)].into(), group.now)
+                .0
         };
         group.check(1, &loads, true);
         assert_eq!(group.check(1, &loads, true), 2);
@@ -459,12 +497,13 @@ mod tests {
         let mut group = Group::new();
         let writes = Writes::default();
         let soon = group.now + NEW / 2;
-        assert_eq!(group.leaders.look(GROUP, 1, CANDIDATES, &writes, soon), 1);
+        assert_eq!(group.leaders.look(GROUP, 1, CANDIDATES, &writes, soon).0, 1);
         // The rate counts: 400 writes in half a second are enough.
         assert_eq!(
             group
                 .leaders
-                .look(GROUP, 1, CANDIDATES, &[(1, 400)].into(), soon + NEW / 2),
+                .look(GROUP, 1, CANDIDATES, &[(1, 400)].into(), soon + NEW / 2)
+                .0,
             1
         );
         group.leaders.see(GROUP, false, group.now);

@@ -1,0 +1,67 @@
+//! Metrics of a node's verdict on the cluster.
+
+use std::collections::BTreeSet;
+
+use crate::observe::page::{Page, labels};
+use quorate_cluster::NodeStatus;
+
+pub(crate) fn write(page: &mut Page, status: &NodeStatus) {
+    let verdict = &status.verdict;
+    // A node may have the same fault twice, as with two slow links.
+    let all = verdict
+        .findings
+        .iter()
+        .map(|it| (it.severity.name(), &*it.cause, &*it.culprit));
+    let samples = all
+        .collect::<BTreeSet<_>>()
+        .into_iter()
+        .map(|(severity, cause, culprit)| {
+            (
+                labels(&[("severity", severity), ("cause", cause), ("culprit", culprit)]),
+                1,
+            )
+        });
+    page.gauges(
+        "quorate_finding",
+        "1 for each thing that is wrong with the cluster, as far as this node knows",
+        samples,
+    );
+    let may_stop = verdict
+        .nodes
+        .get(&status.node)
+        .is_some_and(|own| own.why_keep.is_none());
+    page.gauge(
+        "quorate_may_stop",
+        "1 if this node may be stopped now",
+        u8::from(may_stop),
+    );
+    let zones = verdict.zones.iter();
+    let zones = zones.map(|(zone, needed)| (labels(&[("spared_zone", zone)]), u8::from(needed.is_none())));
+    page.gauges(
+        "quorate_may_lose_zone",
+        "1 if the cluster can do without the zone now",
+        zones,
+    );
+    write_sick(page, status);
+}
+
+fn write_sick(page: &mut Page, status: &NodeStatus) {
+    let (mut nodes, mut links) = (Vec::new(), Vec::new());
+    for sick in &status.sick {
+        let (node, cause) = (sick.node.to_string(), ("cause", sick.cause.as_str()));
+        match sick.peer {
+            None => nodes.push((labels(&[("sick_node", &node), cause]), 1)),
+            Some(peer) => links.push((labels(&[("from", &node), ("to", &peer.to_string()), cause]), 1)),
+        }
+    }
+    page.gauges(
+        "quorate_node_sick",
+        "1 for each node that is sick or recovering, as far as this node knows",
+        nodes,
+    );
+    page.gauges(
+        "quorate_link_relayed",
+        "1 for each link that goes through a third node, as far as this node knows",
+        links,
+    );
+}
