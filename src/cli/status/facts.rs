@@ -37,14 +37,13 @@ pub fn gather(answers: &Answers, addresses: &[String], ids: &[u64]) -> Facts {
         let owner = places
             .iter()
             .find(|(id, place)| place == address && all.contains(id) && !answering.contains(id));
-        match (owner, why.strip_prefix("loading: ")) {
-            (Some((id, _)), Some(waits_for)) => {
-                drop(failures.insert(*id, Contact::Starting(waits_for.into())))
-            }
-            (Some((id, _)), None) => {
-                drop(failures.insert(*id, Contact::Silent(format!("{why} ({address})"))))
-            }
-            (None, _) => silent_addresses.push((address.clone(), why.clone())),
+        let contact = match why.strip_prefix("loading: ") {
+            Some(waits_for) => Contact::Starting(waits_for.into()),
+            None => Contact::Silent(format!("{why} ({address})")),
+        };
+        match owner {
+            Some((id, _)) => drop(failures.insert(*id, contact)),
+            None => silent_addresses.push((address.clone(), why.clone())),
         }
     }
     // A node that is cut off may have an old map.
@@ -179,4 +178,124 @@ fn lost(answers: &Answers) -> Vec<LostGroup> {
     }
     let by_all = told.into_values().filter(|(by, _)| *by == there);
     by_all.map(|(_, group)| group).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::cluster::findings::{Verdict, verdict};
+    use serde_json::json;
+
+    use super::*;
+
+    /// Node `n` has the address `n:1`.
+    fn judge(answers: impl IntoIterator<Item = Result<Value, &'static str>>) -> Verdict {
+        let named = (1..)
+            .zip(answers)
+            .map(|(id, answer): (u64, _)| (format!("{id}:1"), answer.map_err(String::from)));
+        verdict(&gather(&named.collect::<Vec<_>>(), &[], &[]))
+    }
+
+    fn said(verdict: &Verdict) -> Vec<&str> {
+        verdict.findings.iter().map(|it| it.what.as_str()).collect()
+    }
+
+    fn of_three(node: u64, connected: &[u64]) -> Value {
+        let quorums = json!([{"voters": [1, 2, 3], "groups": ["shard-0"]}]);
+        json!({"node": node, "connected": connected, "clients": {"1": "1:1", "2": "2:1", "3": "3:1"}, "quorums": quorums})
+    }
+
+    #[test]
+    fn lost_groups_name_the_nodes_that_all_others_miss() {
+        let status = |node: u64, absent: &[u64]| {
+            let lost = json!([{"group": "shard-0", "replicas": [1, 2, 3], "absent": absent}]);
+            let groups = json!([{"group": "shard-0", "leader": null}]);
+            Ok(json!({"node": node, "groups": groups, "lost": lost, "ring": [{"shard": 0}, {"shard": 1}]}))
+        };
+        assert_eq!(
+            said(&judge([status(1, &[2, 3]), Err("connection refused")])),
+            [
+                "No quorum for shard-0: nodes 2 and 3 don't answer",
+                "No answer from 2:1: connection refused"
+            ]
+        );
+        let said = judge([status(1, &[2, 3]), status(2, &[3])]).headline();
+        assert!(said.starts_with("No leader for shard-0"), "{said}");
+    }
+
+    #[test]
+    fn a_node_that_answers_only_the_operator_is_isolated() {
+        let found = judge([of_three(1, &[2]), of_three(2, &[1]), of_three(3, &[])].map(Ok));
+        assert_eq!(
+            said(&found),
+            ["Node 3 is isolated: it has no connection to nodes 1 and 2"]
+        );
+        let may_stop: Vec<bool> = found.nodes.values().map(|node| node.why_keep.is_none()).collect();
+        assert_eq!((may_stop, found.is_safe()), (vec![false, false, true], false));
+    }
+
+    #[test]
+    fn a_node_that_is_not_asked_is_judged_by_what_its_peers_have_heard() {
+        let mut first = of_three(1, &[2]);
+        first["peers"] = json!({"2": {"start_obstacles": ["tls/node-2.pem is gone"]}});
+        assert_eq!(
+            said(&judge([Ok(first)])),
+            [
+                "No answer from node 3: no node that answers is connected to it",
+                "Node 2 would not start again with all its data"
+            ]
+        );
+    }
+
+    #[test]
+    fn a_node_that_starts_is_no_silent_one_and_refused_writes_are_counted_once() {
+        let status = |node: u64| {
+            let mut status = of_three(node, &[3 - node]);
+            status["unwritable"] = json!([{"group": "shard-0", "full": [1, 2]}]);
+            Ok(status)
+        };
+        assert_eq!(
+            said(&judge([
+                status(1),
+                status(2),
+                Err("loading: the node is reading its data")
+            ])),
+            [
+                "Writes are refused: the disks of nodes 1 and 2 are full, and 1 group has no quorum with free space",
+                "Node 3 is starting and catching up: the node is reading its data",
+            ]
+        );
+    }
+
+    #[test]
+    fn a_newcomer_that_all_nodes_miss_and_slow_disks_and_links_are_named() {
+        let slow = json!({"sync_ms": 300, "round_trip_ms": {"2": 150}});
+        let one = json!({"node": 1, "slow": slow, "missing_newcomers": {"4": "no link yet", "5": "connection refused"}});
+        let two = json!({"node": 2, "missing_newcomers": {"5": "connection refused"}});
+        assert_eq!(
+            said(&judge([Ok(one), Ok(two)])),
+            [
+                "No answer from node 5: connection refused",
+                "The disk of node 1 is slow: fsync takes 300 ms or more",
+                "The link from node 1 to node 2 is slow: a round trip takes 150 ms or more",
+            ]
+        );
+    }
+
+    #[test]
+    fn sick_nodes_are_shown_once_and_replace_their_symptoms() {
+        let sick = |node: u64, peer: Option<u64>, cause: &str, what: &str| json!({"node": node, "peer": peer, "cause": cause, "what": what});
+        let link = sick(1, Some(2), "slow", "relayed");
+        let [old, new] = ["hearsay", "throttled"].map(|what| sick(3, None, "throttled", what));
+        let slow = json!({"sync_ms": 300, "round_trip_ms": {"1": 150}});
+        let answers = [
+            json!({"node": 1, "findings": [old, link], "slow": {"round_trip_ms": {"2": 150, "3": 150}}}),
+            json!({"node": 2, "slow": slow}),
+            json!({"node": 3, "findings": [new, link], "slow": slow}),
+        ];
+        let unexplained = "The disk of node 2 is slow: fsync takes 300 ms or more";
+        assert_eq!(
+            said(&judge(answers.map(Ok))),
+            ["throttled", "relayed", unexplained]
+        );
+    }
 }

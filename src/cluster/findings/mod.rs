@@ -11,6 +11,8 @@ mod facts;
 mod faults;
 mod groups;
 mod stopping;
+#[cfg(test)]
+mod tests;
 mod words;
 
 use std::collections::BTreeMap;

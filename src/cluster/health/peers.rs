@@ -132,3 +132,36 @@ impl Peer {
         recent.map(|&(boot, ms, _)| (boot, ms)).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_peer_seems_no_farther_than_it_was_unless_its_queues_are_too_short_for_that() {
+        let (mut peer, ms) = (Peer::default(), Duration::from_millis);
+        let mut after = |took, is_busy| {
+            for _ in 0..TRIPS_MAX {
+                peer.hear(
+                    ms(took),
+                    Some(Heard {
+                        is_busy,
+                        lag: ms(2),
+                        ..Heard::default()
+                    }),
+                );
+            }
+            peer.round_trip().map(|it| it.as_millis())
+        };
+        assert_eq!(
+            [
+                after(1, false),
+                after(9, true),
+                after(30, true),
+                after(2, true),
+                after(9, false)
+            ],
+            [1, 1, 30, 2, 9].map(Some)
+        );
+    }
+}

@@ -9,6 +9,8 @@
 //! probation (`health/verdict.rs`), and there is a gap between near and far (`health/distance.rs`).
 
 pub(crate) mod steering;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use std::fmt;
