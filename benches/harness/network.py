@@ -29,7 +29,8 @@ def shell(script: str) -> None:
 
 
 class Network:
-    def __init__(self) -> None:
+    def __init__(self, delay_ms: int) -> None:
+        """`delay_ms` is what the fault "delay" adds in each direction."""
         if os.getpid() != 1:
             raise RuntimeError(f"the machine's own network must not be changed: run this under {' '.join(ISOLATED)}")
         shell("mount -t tmpfs bench /run; ip link set lo up; echo 1 > /proc/sys/net/ipv4/ip_forward")
@@ -42,10 +43,14 @@ class Network:
                 ip -n n{node} link set lo up
                 ip -n n{node} link set eth0 up
                 ip -n n{node} route add default via 10.77.{node}.1""")
-        self.delayer = subprocess.Popen([sys.executable, DELAY, "40"], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.delayer = subprocess.Popen([sys.executable, DELAY, str(delay_ms)], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         if not (self.delayer.stdout and self.delayer.stdout.readline()):
             raise RuntimeError("delays need /dev/net/tun")
 
     def spoil(self, fault: str, one: int, other: int) -> None:
         for source, target in ((one, other), (other, one)):
             shell(LINK_FAULTS[fault].format(source=source, target=host(target)))
+
+    def mend(self, fault: str, one: int, other: int) -> None:
+        for source, target in ((one, other), (other, one)):
+            shell(LINK_FAULTS[fault].replace("rule add", "rule del").replace(" -A ", " -D ").format(source=source, target=host(target)))

@@ -23,7 +23,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor, wait
 from typing import NamedTuple, TypedDict
 
@@ -33,7 +33,16 @@ from benches.harness.patients import FAILURES, TIMEOUT, Etcd, Patient, Quorate, 
 from benches.harness.peers import positive, servers
 from benches.operations.elections import KEYS, LOAD_SECONDS, LOADS
 
-FAULTS = {"cut": "cut link", "hang": "hung disk", "throttle": "throttled node", "delay": "80 ms link", "loss": "20 % packet loss", "crashloop": "crash loop"}
+FAULTS = {
+    "cut": "cut link",
+    "hang": "hung disk",
+    "throttle": "throttled node",
+    "delay": "80 ms link",
+    "loss": "20 % packet loss",
+    "crashloop": "crash loop",
+    "far": "node 30 ms away",
+    "flap": "flapping node",
+}
 SERVERS = {"quorate": "Quorate", "etcd": "etcd"}
 # In seconds. The last two count from the start of the fault.
 WARM_UP, BEFORE, SETTLED, END = 6, 8, 30, 40
@@ -120,6 +129,8 @@ class Case:
         elif self.fault == "hang":
             hold = ["-e", "trace=fsync,fdatasync", "-e", f"inject=fsync,fdatasync:delay_enter={2 * END}s"]
             tracer = subprocess.Popen(["strace", "-fqq", "-o", os.devnull, *hold, "-p", str(nodes[node].pid)])
+        elif self.fault == "far":
+            self.change_links(self.network.spoil, "delay", node)
         while self.goes_on():
             if tracer and tracer.poll():
                 raise RuntimeError("strace can't hold the node's syncs; see its message above")
@@ -127,6 +138,11 @@ class Case:
                 nodes[node].send_signal(signal.SIGSTOP)
                 time.sleep(0.2)
                 nodes[node].send_signal(signal.SIGCONT)
+            elif self.fault == "flap" and 10 * len(self.kills) <= time.monotonic() - self.begin:
+                self.kills.append(time.monotonic())
+                self.change_links(self.network.spoil, "cut", node)
+                time.sleep(2)
+                self.change_links(self.network.mend, "cut", node)
             elif self.fault == "crashloop" and 7 * len(self.kills) <= time.monotonic() - self.begin:
                 self.kills.append(time.monotonic())
                 nodes[node].kill()
@@ -134,6 +150,11 @@ class Case:
                 time.sleep(1)
                 nodes[node] = self.patient.launched(node)
             time.sleep(0.1)
+
+    def change_links(self, change: Callable[[str, int, int], None], fault: str, node: int) -> None:
+        for peer in NODES:
+            if peer != node:
+                change(fault, node, peer)
 
     def writable(self, writes: list[Request], ready: list[float] | None) -> float:
         """Return how long after the fault a node's writes last stalled. With `ready`, only these times count."""
@@ -182,7 +203,7 @@ class Case:
 
 def run_case(program: str, server: str, fault: str, folder: pathlib.Path) -> Result:
     """Run inside the namespaces, whose end stops all processes."""
-    network = Network()
+    network = Network(15 if fault == "far" else 40)
     patient = Quorate(program, folder) if server == "quorate" else Etcd(program, folder)
     end = time.monotonic() + START_SECONDS
     for node in NODES:
@@ -213,7 +234,7 @@ def row(fault: str, server: str, result: Result) -> str:
 
     before, after = result["before_ms"], result["after_ms"]
     median = "stalled | –" if after > 1000 * (END - SETTLED) else f"{after:.1f} ms | {after / before:.1f}"
-    named = seconds(result["named"]) if server == "quorate" else "–"
+    named = seconds(result["named"]) if server == "quorate" and fault != "far" else "–"
     return f"| {FAULTS[fault]} | {SERVERS[server]} | {seconds(result['writable'])} | {before:.1f} ms | {median} | {named} |"
 
 
