@@ -31,17 +31,22 @@ resources:
     memory: 2Gi
 
 storage:
+  # If you raise it later, the upgrade prints the commands that enlarge the volumes.
   size: 10Gi
   # Default: the cluster's default class.
   className: ""
+  # Gives each pod a volume of this size and the same class for /tmp, where `quorate backup -` and `restore -` keep a whole backup.
+  # Default: /tmp is on the machine's own disk.
+  temporarySize: ""
 
 podAnnotations: {}
 nodeSelector: {}
 tolerations: []
 
-# Lets an upgrade begin although a node is not ready. The cluster may then lose its quorum for a while.
-upgradeUnready: false
-# Lets one upgrade delete pods that haven't reported their removal. It is that upgrade's revision, which the refusal names.
+# Each of these overrides a check for one upgrade. Its value is that upgrade's revision, which the refusal names.
+# Begins although a node is not ready. The cluster may then lose its quorum for a while.
+upgradeUnready: 0
+# Deletes pods that haven't reported their removal.
 forceScaleIn: 0
 
 # A CronJob takes backups if `url` or `claim` is set.
@@ -54,7 +59,13 @@ backup:
   secret: ""
   # Further variables, such as AWS_REGION, or QUORATE_USER and QUORATE_PASSWORD_FILE for another user than `default`.
   env: {}
+  # For a web identity instead of keys. With `annotations`, such as eks.amazonaws.com/role-arn, the chart creates the account, by default as
+  # RELEASE-backup. With only a `name`, it must exist.
+  serviceAccount: {}
+  # The CAs that the bucket's server is checked against: an existing `secret` or `configMap`, and its `key`, by default ca.crt.
+  caBundle: {}
   resources: {}
+  # Also for the pods of `restore` and `recover`.
   podAnnotations: {}
   # schedule: "0 3 * * *"
   # timeZone: Etc/UTC
@@ -65,6 +76,24 @@ backup:
   # Paths of a client certificate and its key in /run/secrets/quorate. Default, if the nodes require one: their own.
   # certificate: ""
   # key: ""
+
+# Jobs that run in one upgrade, whose revision is their key. Leave the revision out, and the upgrade tells you what to do: deploy/README.md.
+restore: {}
+#  7:
+#    # `newest`, or the name of a backup's folder or archive. Required.
+#    from: newest
+#    # Options of `quorate restore`: replace, merge, skip, no-users, no-settings, no-rewind.
+#    options: []
+#    # Default: those of `backup`, whose other values also apply.
+#    url: s3://BUCKET/PREFIX
+#    claim: backups
+#    secret: backup-keys
+recover: {}
+#  7:
+#    # The numbers of the pods whose volumes are left.
+#    survivors: [1]
+#    # The ids of all other nodes.
+#    lost: [2, 3]
 
 # Relays from PostgreSQL (docs/postgres.md): one entry for each database. Its key is the relay's --name. Only `secret` is required.
 relays: {}

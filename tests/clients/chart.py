@@ -1,20 +1,19 @@
 #!/usr/bin/env python3
-"""What the Helm chart makes of an installed release, its relays, and its backup job against real nodes.
+"""What the Helm chart makes of an installed release, its Jobs and its relays.
 
     QUORATE_BIN=target/debug/quorate python tests/clients/chart.py
 
-Needs helm, and the package `pyyaml`. deploy/check.py checks the schemas, and deployed_relays.py runs the relays with PostgreSQL.
+Needs helm, and the package `pyyaml`. deploy/check.py checks the schemas, chart_jobs.py runs the Jobs against real nodes, and
+deployed_relays.py runs the relays with PostgreSQL.
 """
 
 import pathlib
 import shutil
-import subprocess
 import tempfile
 
 import yaml
 
 from support.helm import Helm, Object, Refused, container_of, variables_of_pod
-from support.pods import Pods
 
 
 def exited(message: str) -> Object:
@@ -22,6 +21,7 @@ def exited(message: str) -> Object:
 
 
 READY, STARTING = {"ready": True}, {"ready": False}
+THREE = dict.fromkeys((1, 2, 3), READY)
 # orchestrator.py gives the chart the errors of real nodes.
 REMOVED = exited("a line of the log\nquorate: node 5 was removed from this cluster\n")
 CRASHED = exited("INFO node 6 was removed from the cluster\nquorate: the journal could not be written\n")
@@ -44,7 +44,7 @@ def only_removed_nodes_are_scaled_away(helm: Helm) -> None:
     five, staying = helm.render(nodes=5)["StatefulSet"], dict.fromkeys((1, 2, 3, 4), READY)
     for last in ({5: READY}, {5: STARTING}, {5: CRASHED}, {5: REMOVED | READY}, {}):
         helm.install(five, staying | last)
-        refuses(helm, "pod cache-5 may still hold replicas", nodes=4, upgradeUnready=True)
+        refuses(helm, "pod cache-5 may still hold replicas", nodes=4, upgradeUnready=1)
     refuses(helm, "forceScaleIn=1", nodes=4, forceScaleIn=7)
     helm.render(nodes=4, forceScaleIn=1)
     helm.install(five, staying | {5: REMOVED})
@@ -69,7 +69,7 @@ def a_single_node_scales_without_a_restart(helm: Helm) -> None:
 
 def an_upgrade_renames_pods_only_if_asked(helm: Helm) -> None:
     for domain, rest, bind in (("none", "", None), ("corp.test", ".shop.svc.corp.test", "")):
-        helm.install(helm.render(clusterDomain=domain)["StatefulSet"], dict.fromkeys((1, 2, 3), READY))
+        helm.install(helm.render(clusterDomain=domain)["StatefulSet"], THREE)
         found = variables(helm)
         assert (found["QUORATE_ANNOUNCE_PEER"], found.get("QUORATE_BIND")) == (f"cache-1.cache-nodes{rest}:7101", bind), found
 
@@ -80,7 +80,7 @@ def reused_values_need_no_new_keys(helm: Helm) -> None:
     expected = [helm.render(**values) for values in cases]
     helm.chart = shutil.copytree(helm.chart, helm.folder / "chart")
     file = helm.chart / "values.yaml"
-    new = ("backup", "clusterDomain", "forceScaleIn", "relays")
+    new = ("backup", "clusterDomain", "forceScaleIn", "recover", "relays", "restore")
     file.write_text(yaml.safe_dump({key: value for key, value in yaml.safe_load(file.read_text()).items() if key not in new}))
     assert [helm.render(**values) for values in cases] == expected
     helm.install(helm.render(nodes=4)["StatefulSet"], dict.fromkeys((1, 2, 3, 4), READY))
@@ -107,21 +107,102 @@ def backups_have_one_destination_and_are_no_nodes(helm: Helm) -> None:
         assert not selector.items() <= job["spec"]["template"]["metadata"]["labels"].items()
 
 
-def the_backup_job_passes_mutual_tls_and_the_password(helm: Helm) -> None:
-    files = {"tls_certificate": "node-1.pem", "tls_key": "node-1.key", "tls-authority": "authority.pem"}
-    settings: Object = {key: f"/run/secrets/quorate/tls/{file}" for key, file in files.items()}
-    settings |= {"tls_ports": ["peer", "client", "admin"], "tls_client_certificates": "required"}
-    found = helm.render(settings=settings, backup={"claim": "backups"})
-    with Pods(helm.folder) as pods:
-        subprocess.run([pods.binary, "init", "--tls"], cwd=pods.secrets, stdout=subprocess.DEVNULL, check=True)
-        for pod in (1, 2, 3):
-            pods.start(pod, container_of(found["StatefulSet"]))
-        pods.wait_ready(1, 2, 3)
-        job = container_of(found["CronJob"]["spec"]["jobTemplate"])
-        ran = pods.run(1, job["args"], job)
-        assert ran.returncode == 0, ran
-        [mount] = [one["mountPath"] for one in job["volumeMounts"] if one["name"] == "backups"]
-        assert list(pathlib.Path(pods.local(mount, 1)).glob("quorate/*/manifest.json"))
+def a_web_identity_and_a_ca_reach_backups_and_restores(helm: Helm) -> None:
+    helm.install(helm.render()["StatefulSet"], THREE)
+    role = {"eks.amazonaws.com/role-arn": "arn:aws:iam::111122223333:role/backups"}
+    items = [{"key": "ca.crt", "path": "ca.crt"}]
+    cases: list[tuple[Object, Object, str, Object]] = [
+        ({"annotations": role}, {"secret": "minio"}, "cache-backup", {"secret": {"secretName": "minio", "items": items}}),
+        ({"annotations": role, "name": "own"}, {"configMap": "cas"}, "own", {"configMap": {"name": "cas", "items": items}}),
+        ({"name": "old"}, {"configMap": "cas", "key": "a"}, "old", {"configMap": {"name": "cas", "items": [items[0] | {"key": "a"}]}}),
+    ]
+    for account, ca, name, volume in cases:
+        found = helm.render(backup={"url": "s3://bucket/x", "serviceAccount": account, "caBundle": ca}, restore={1: {"from": "newest"}})
+        created = [(one["metadata"]["name"], one["metadata"]["annotations"]) for one in found.values() if one["kind"] == "ServiceAccount"]
+        assert created == ([(name, role)] if "annotations" in account else []), created
+        assert "serviceAccountName" not in found["StatefulSet"]["spec"]["template"]["spec"]
+        for job in (found["CronJob"]["spec"]["jobTemplate"], found["Job"]):
+            pod, container = job["spec"]["template"]["spec"], container_of(job)
+            assert pod["serviceAccountName"] == name and "envFrom" not in container and {"name": "bucket"} | volume in pod["volumes"], pod
+            [mount] = [one["mountPath"] for one in container["volumeMounts"] if one["name"] == "bucket"]
+            assert variables_of_pod(container, 0)["AWS_CA_BUNDLE"] == f"{mount}/ca.crt"
+    refuses(helm, "not both", backup={"url": "s3://bucket/x", "caBundle": {"secret": "a", "configMap": "b"}})
+    refuses(helm, "has no effect", backup={"url": "s3://bucket/x", "caBundle": {"key": "a"}})
+    refuses(helm, "remove backup.env", backup={"url": "s3://bucket/x", "caBundle": {"secret": "a"}, "env": {"AWS_CA_BUNDLE": "/a"}})
+
+
+def a_restore_is_confirmed_and_has_one_source(helm: Helm) -> None:
+    newest, backup = {"from": "newest"}, {"claim": "backups", "secret": "keys"}
+    refuses(helm, "only in `helm upgrade`", backup=backup, restore={1: newest})
+    helm.install(helm.render()["StatefulSet"], THREE)
+    other = {"from": "a.tar", "url": "s3://other/x/", "secret": "theirs", "options": ["merge", "no-users"]}
+    found = helm.render(backup=backup, restore={1: other})
+    restore = container_of(found["Job"])
+    assert restore["args"] == ["restore", "s3://other/x/a.tar", "--merge", "--no-users", "--addr=cache:6379"], restore
+    assert restore["envFrom"] == [{"secretRef": {"name": "theirs"}}] and len(restore["volumeMounts"]) == 1, restore
+    assert found["CronJob"] == helm.render(backup=backup)["CronJob"]
+    refuses(helm, "--set 'restore.1.from=newest,restore.1.options={skip}'", backup=backup, restore=newest | {"options": ["skip"]})
+    refuses(helm, "restore.2 is for a later upgrade", backup=backup, restore={2: newest})
+    refuses(helm, "no source", restore={1: newest})
+    refuses(helm, "set restore.from", backup=backup, restore={1: {"options": ["replace"]}})
+    refuses(helm, "not both", restore={1: other | {"claim": "backups"}})
+    refuses(helm, "not both", restore={1: other | {"options": ["merge", "replace"]}})
+    refuses(helm, "no-users", restore={1: other | {"options": ["--replace"]}})
+    helm.show("Job", {"cache-restore-0": found["Job"]})
+    refuses(helm, "cache-restore-0 is still restoring", restore={1: other})
+
+
+def a_recovery_needs_stopped_nodes_and_only_the_survivors_volumes(helm: Helm) -> None:
+    workload, request = helm.render(clusterDomain="none")["StatefulSet"], {"survivors": [1], "lost": [2, 3]}
+    helm.install(workload, {1: STARTING, 2: READY, 3: STARTING})
+    refuses(helm, "pod cache-2 is ready", recover=request)
+    helm.install(workload, dict.fromkeys((1, 2, 3), STARTING))
+    refuses(helm, "--set 'recover.1.lost={2,3},recover.1.survivors={1}' --set clusterDomain=none", recover=request)
+    refuses(helm, "delete statefulset cache", recover={1: request}, upgradeUnready=1)
+    refuses(helm, "set both", recover={"lost": [2, 3]})
+    refuses(helm, "fewer than the 3 nodes", recover=request | {"lost": [2]})
+    refuses(helm, "can't be in both", recover=request | {"survivors": [1, 2]})
+    refuses(helm, "`nodes` is 3", recover=request | {"survivors": [4]})
+    helm.show("StatefulSet", {})
+    refuses(helm, "delete pod cache-1", recover={1: request})
+    helm.show("Pod", {})
+    refuses(helm, "delete pvc data-cache-3", recover={1: request})
+    helm.show_claims(workload, 2)
+    refuses(helm, "data-cache-1 is deleted", recover={1: request})
+    helm.show_claims(workload, 1)
+    refuses(helm, "To confirm it", recover=request, clusterDomain="none")
+    refuses(helm, "Add --set clusterDomain", recover={1: request})
+    job = helm.render(recover={1: request}, clusterDomain="none")["Job"]
+    helm.show("Job", {"cache-recover-0-1": job})
+    refuses(helm, "is still recovering", clusterDomain="none")
+
+
+def volumes_change_only_by_the_printed_steps(helm: Helm) -> None:
+    helm.install(helm.render(storage={"size": "1536Mi"})["StatefulSet"], THREE)
+    helm.render(storage={"size": "1.5Gi"})
+    refuses(helm, """patch pvc data-cache-3 --patch '{"spec":{"resources":{"requests":{"storage":"2G"}}}}'""", storage={"size": "2G"})
+    refuses(helm, "set storage.size=1536Mi", storage={"size": "1600M"})
+    refuses(helm, 'storage.className="" again', storage={"size": "1536Mi", "className": "fast"})
+    refuses(helm, "/storage/size", storage={"size": "10GB"})
+
+
+def pods_are_checked_without_their_stateful_set(helm: Helm) -> None:
+    helm.install(helm.render(nodes=4, clusterDomain="none")["StatefulSet"], THREE | {4: STARTING})
+    helm.show("StatefulSet", {})
+    refuses(helm, "pod cache-4 may still hold replicas")
+    refuses(helm, "a node is not ready", nodes=4)
+    assert variables(helm, nodes=4, upgradeUnready=1)["QUORATE_ANNOUNCE_PEER"] == "cache-1.cache-nodes:7101"
+
+
+def no_value_switches_a_check_off_for_good(helm: Helm) -> None:
+    helm.install(helm.render()["StatefulSet"], THREE | {2: STARTING})
+    helm.render(upgradeUnready=1)
+    refuses(helm, "add --set upgradeUnready=1", upgradeUnready=True)
+    helm.install(helm.render(upgradeUnready=1)["StatefulSet"], THREE)
+    helm.render(upgradeUnready=True)
+    for override in ("upgradeUnready", "forceScaleIn"):
+        refuses(helm, f"{override}=2 is for a later upgrade", **{override: 2})
+    refuses(helm, "settings.bootstrap can't be changed", settings={"bootstrap": "a:7101"})
 
 
 def relays_are_optional_and_select_only_their_own_pods(helm: Helm) -> None:
@@ -181,7 +262,12 @@ TESTS = (
     reused_values_need_no_new_keys,
     pods_are_scheduled_and_given_time,
     backups_have_one_destination_and_are_no_nodes,
-    the_backup_job_passes_mutual_tls_and_the_password,
+    a_web_identity_and_a_ca_reach_backups_and_restores,
+    a_restore_is_confirmed_and_has_one_source,
+    a_recovery_needs_stopped_nodes_and_only_the_survivors_volumes,
+    volumes_change_only_by_the_printed_steps,
+    pods_are_checked_without_their_stateful_set,
+    no_value_switches_a_check_off_for_good,
     relays_are_optional_and_select_only_their_own_pods,
     relays_install_only_if_asked_and_log_in_like_backups,
     wrong_relays_are_refused,

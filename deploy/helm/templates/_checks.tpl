@@ -1,39 +1,60 @@
-{{/* Refuses an upgrade that could cost a quorum. `lookup` finds nothing at an installation, or without an API server. */}}
+{{/* Refuses an upgrade that could cost a quorum or data, or that Kubernetes would refuse halfway. */}}
 {{- define "quorate.checkUpgrade" -}}
-{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
-{{- $first := include "quorate.installedBootstrap" $ | splitList "," | len }}
-{{- if and (ne $first (int $.Values.bootstrapNodes)) (not (include "quorate.settings" $ | fromJson).bootstrap) }}
-{{- fail (printf "bootstrapNodes can't be changed: set it to %d again" $first) }}
+{{- include "quorate.checkRecover" . }}
+{{- include "quorate.checkRestore" . }}
+{{- include "quorate.checkNames" . }}
+{{- include "quorate.checkVolumes" . }}
+{{- include "quorate.checkPods" . }}
 {{- end }}
 
-{{- /* Counting pods is not enough: the chart knows neither the number of replicas nor the members that have no pod. */}}
-{{- $ready := .status.readyReplicas | default 0 }}
-{{- range untilStep (add1 $.Values.nodes | int) (add1 .spec.replicas | int) 1 }}
-{{- $pod := printf "%s-%d" $.Release.Name . }}
-{{- $state := include "quorate.podState" (lookup "v1" "Pod" $.Release.Namespace $pod) }}
-{{- if and (ne $state "removed") (ne (int $.Values.forceScaleIn) $.Release.Revision) }}
-{{- fail (printf "pod %s may still hold replicas, so deleting it could cost the quorum. Run `quorate nodes remove ID`, and wait until the pod has exited. If it can't run and `quorate nodes` lists none of the pods that go, add --set forceScaleIn=%d" $pod $.Release.Revision) }}
+{{- define "quorate.checkNames" -}}
+{{- with include "quorate.installedBootstrap" . }}
+{{- $count := splitList "," . | len }}
+{{- if eq $count (include "quorate.bootstrapCount" $ | int) }}
+{{- else if (include "quorate.settings" $ | fromJson).bootstrap }}
+{{- fail (printf "the nodes in settings.bootstrap can't be changed: set it to %s again" .) }}
+{{- else }}
+{{- fail (printf "bootstrapNodes can't be changed: set it to %d again" $count) }}
 {{- end }}
-{{- if eq $state "ready" }}
-{{- $ready = sub $ready 1 }}
+{{- else }}
+{{- if and .Release.IsUpgrade (not .Values.clusterDomain) (include "quorate.installedClaims" . | fromJson) }}
+{{- fail (print "neither the StatefulSet nor a pod is left to tell the nodes' names. Add --set clusterDomain=cluster.local, or "
+  "clusterDomain=none if QUORATE_BOOTSTRAP in `helm get manifest` has names without .svc") }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "quorate.checkPods" -}}
+{{- $pods := include "quorate.installedPods" . | fromJson }}
+{{- $first := 1 }}
+{{- $last := 0 }}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $first = dig "spec" "ordinals" "start" 1 . | int }}
+{{- $last = add $first .spec.replicas -1 }}
+{{- else }}
+{{- /* A new StatefulSet adopts these, and then deletes or restarts them as the old one would. */}}
+{{- range keys $pods }}
+{{- $last = max $last . }}
+{{- end }}
+{{- end }}
+
+{{- $isUnready := false }}
+{{- range untilStep $first (add1 $last | int) 1 }}
+{{- $state := get $pods (toString .) | default dict | include "quorate.podState" }}
+{{- $isForced := include "quorate.overrides" (dict "root" $ "name" "forceScaleIn") }}
+{{- if le . (int $.Values.nodes) }}
+{{- $isUnready = or $isUnready (ne $state "ready") }}
+{{- /* Counting pods is not enough: the chart knows neither the number of replicas nor the members that have no pod. */}}
+{{- else if and (ne $state "removed") (not $isForced) }}
+{{- fail (printf (print "pod %s-%d may still hold replicas, so deleting it could cost the quorum. Run `quorate nodes remove ID`, and wait "
+  "until the pod has exited. If it can't run and `quorate nodes` lists none of the pods that go, add --set forceScaleIn=%d")
+  $.Release.Name . $.Release.Revision) }}
 {{- end }}
 {{- end }}
 
 {{- /* Kubernetes begins a rolling update with the last pod, even if another one is down. */}}
-{{- if and (lt (int64 $ready) (min .spec.replicas $.Values.nodes)) (not $.Values.upgradeUnready) }}
-{{- fail "a node is not ready, so restarting another could cost the quorum. Wait for it, or add --set upgradeUnready=true" }}
-{{- end }}
-{{- end }}
-{{- end }}
-
-{{/* Takes a pod. Gives "ready", "removed" if its node said so when it last exited, or nothing. */}}
-{{- define "quorate.podState" -}}
-{{- range dig "status" "containerStatuses" list . }}
-{{- if eq .name "quorate" }}
-{{- $exit := (.state).terminated | default (.lastState).terminated | default dict }}
-{{- if .ready }}ready
-{{- else if regexMatch "(?m)^quorate: .*was removed from (this|the) cluster" ($exit.message | default "") }}removed
-{{- end }}
-{{- end }}
+{{- if and $last (not (include "quorate.overrides" (dict "root" . "name" "upgradeUnready"))) $isUnready }}
+{{- fail (printf (print "a node is not ready, so restarting another could cost the quorum. Wait for it, or add --set upgradeUnready=%d, "
+  "which is the revision of this upgrade and counts for no other") .Release.Revision) }}
 {{- end }}
 {{- end }}

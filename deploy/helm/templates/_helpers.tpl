@@ -3,19 +3,14 @@ app.kubernetes.io/name: quorate
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
-{{/* Another name keeps these pods out of the services, the disruption budget and the spread of the nodes. */}}
-{{- define "quorate.backupLabels" -}}
-app.kubernetes.io/name: quorate-backup
-app.kubernetes.io/instance: {{ .Release.Name }}
+{{/* Takes `root` and a Job's `command`. Another name keeps its pods out of the services, the disruption budget and the nodes' spread. */}}
+{{- define "quorate.jobLabels" -}}
+app.kubernetes.io/name: quorate-{{ .command }}
+app.kubernetes.io/instance: {{ .root.Release.Name }}
 {{- end }}
 
-{{/* QUORATE_BOOTSTRAP of the installed release, if there is one. */}}
-{{- define "quorate.installedBootstrap" -}}
-{{- range lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "template" "spec" "containers" list }}
-{{- range .env }}
-{{- if eq .name "QUORATE_BOOTSTRAP" }}{{ .value }}{{ end }}
-{{- end }}
-{{- end }}
+{{- define "quorate.bootstrapCount" -}}
+{{- with (include "quorate.settings" . | fromJson).bootstrap }}{{ splitList "," . | len }}{{ else }}{{ int .Values.bootstrapNodes }}{{ end }}
 {{- end }}
 
 {{/* What follows POD.SERVICE in the names of pods. An upgrade keeps it unless asked, since certificates depend on it. */}}
@@ -76,7 +71,7 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
-{{/* What the pods of nodes, backups and relays have in common. */}}
+{{/* What the pods of nodes, Jobs and relays have in common. */}}
 {{- define "quorate.pod" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false

@@ -2,6 +2,9 @@
 {{- fail "nodes must be at least bootstrapNodes. For a new cluster of one node, set both to 1" }}
 {{- end }}
 {{- include "quorate.checkUpgrade" . }}
+{{- $first := include "quorate.firstPod" . }}
+{{- /* Without this, the cluster autoscaler never removes a machine with such a pod. */}}
+{{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -9,10 +12,10 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
-  replicas: {{ .Values.nodes }}
-  # The first pod runs node 1.
+  replicas: {{ sub (add1 .Values.nodes) $first }}
+  # Pod 1 runs node 1.
   ordinals:
-    start: 1
+    start: {{ $first }}
   # No node is ready without a quorum. OrderedReady would wait for that before it starts the missing pods.
   podManagementPolicy: Parallel
   selector:
@@ -20,7 +23,7 @@ spec:
   template:
     metadata:
       labels: {{- include "quorate.labels" . | nindent 8 }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+      annotations: {{- .Values.podAnnotations | default dict | mergeOverwrite $annotations | toYaml | nindent 8 }}
     spec:
       {{- include "quorate.pod" . | nindent 6 }}
       # 5 s until clients go elsewhere, and up to 25 s for running commands.
@@ -98,7 +101,11 @@ spec:
               mountPath: /var/lib/quorate
             - name: secrets
               mountPath: /run/secrets/quorate
-      volumes: {{- include "quorate.secrets" . | nindent 8 }}
+            - name: tmp
+              mountPath: /tmp
+      volumes:
+        {{- include "quorate.secrets" . | nindent 8 }}
+        {{- include "quorate.temporaryVolume" . | nindent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data

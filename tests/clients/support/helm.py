@@ -1,4 +1,7 @@
-"""Renders the Helm chart against a mock API server on loopback, so that its `lookup` calls find what a test has put there."""
+"""Renders the Helm chart against a mock API server on loopback, so that its `lookup` calls find what a test has put there.
+
+Each call is an upgrade to revision 1. kubernetes.py has a real API server, for what depends on earlier revisions or on controllers.
+"""
 
 import http.server
 import json
@@ -13,7 +16,12 @@ import yaml
 
 CHART = pathlib.Path(__file__).resolve().parents[3] / "deploy/helm"
 RELEASE, NAMESPACE = "cache", "shop"
-KINDS = {"v1": ["Pod", "Service"], "apps/v1": ["Deployment", "StatefulSet"], "batch/v1": ["CronJob"], "policy/v1": ["PodDisruptionBudget"]}
+KINDS = {
+    "v1": ["PersistentVolumeClaim", "Pod", "Service", "ServiceAccount"],
+    "apps/v1": ["Deployment", "StatefulSet"],
+    "batch/v1": ["CronJob", "Job"],
+    "policy/v1": ["PodDisruptionBudget"],
+}
 
 Object = dict[str, Any]
 
@@ -81,11 +89,26 @@ class Helm(http.server.ThreadingHTTPServer):
     def install(self, workload: Object, containers: dict[int, Object]) -> None:
         """Shows a StatefulSet to later calls, and the status of the container in each of its pods."""
         self.pages = discovery()
-        ready = sum(status["ready"] for status in containers.values())
-        self.pages[f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{RELEASE}"] = workload | {"status": {"readyReplicas": ready} if ready else {}}
-        for index, status in containers.items():
-            pod = {"apiVersion": "v1", "kind": "Pod", "status": {"containerStatuses": [{"name": "quorate", **status}]}}
-            self.pages[f"/api/v1/namespaces/{NAMESPACE}/pods/{RELEASE}-{index}"] = pod
+        self.show("StatefulSet", {RELEASE: workload})
+        self.show("Service", {RELEASE: {}})
+        self.show_claims(workload, *containers)
+        template = workload["spec"]["template"]
+        statuses = {f"{RELEASE}-{index}": {"containerStatuses": [{"name": "quorate", **status}]} for index, status in containers.items()}
+        self.show("Pod", {name: template | {"status": status} for name, status in statuses.items()})
+
+    def show_claims(self, workload: Object, *pods: int) -> None:
+        [claim] = workload["spec"]["volumeClaimTemplates"]
+        self.show("PersistentVolumeClaim", {f"data-{RELEASE}-{index}": claim for index in pods})
+
+    def show(self, kind: str, objects: dict[str, Object]) -> None:
+        """Replaces all objects of a kind with these, by their names."""
+        [version] = [version for version, kinds in KINDS.items() if kind in kinds]
+        path = f"/{'api' if version == 'v1' else 'apis'}/{version}/namespaces/{NAMESPACE}/{kind.lower()}s"
+        self.pages = {known: page for known, page in self.pages.items() if not known.startswith(f"{path}/")}
+        self.pages[path] = {"apiVersion": version, "kind": f"{kind}List", "items": []}
+        for name, one in objects.items():
+            self.pages[f"{path}/{name}"] = one | {"apiVersion": version, "kind": kind, "metadata": one.get("metadata", {}) | {"name": name}}
+            self.pages[path]["items"].append(self.pages[f"{path}/{name}"])
 
     def render(self, **values: object) -> dict[str, Object]:
         """The last resource of each kind. Raises Refused."""

@@ -14,6 +14,8 @@ from support.wait import wait_until
 
 PASSWORD = "sesame"
 PODS_MAX = 7
+# In place of a pod's number, for the pod of a Job.
+JOB = 0
 # The kubelet keeps so much of the log as a termination message.
 MESSAGE_BYTES = 2048
 
@@ -26,6 +28,7 @@ class Pods:
         self.containers: dict[int, Object] = {}
         self.processes: dict[int, subprocess.Popen[bytes]] = {}
         self.secrets.mkdir()
+        (folder / "tmp").mkdir()
         (self.secrets / "password").write_text(PASSWORD)
         (self.secrets / "cluster.secret").write_text(os.urandom(32).hex())
 
@@ -45,12 +48,15 @@ class Pods:
             return f"{'127.0.0.1' if match[2] else 'localhost'}:{self.ports[int(match[1])] + 100}"
 
         text = re.sub(rf"{RELEASE}-(\d+)\.{RELEASE}-nodes([\w.]*):7101", peer, text)
-        text = text.replace(f"{RELEASE}:6379", f"127.0.0.1:{self.ports[1]}")
+        text = text.replace(f"{RELEASE}:6379", f"127.0.0.1:{self.ports[min(self.processes, default=1)]}")
         return re.sub("^/var", str(self.volume(pod)), text).replace("/run/secrets/quorate", str(self.secrets))
 
     def variables(self, pod: int, container: Object) -> dict[str, str]:
         found = {name: self.local(value, pod) for name, value in variables_of_pod(container, pod).items()}
-        return found | {"QUORATE_BASE_PORT": str(self.ports[pod])}
+        # The root file system is read-only.
+        has_tmp = any(mount["mountPath"] == "/tmp" and not mount.get("readOnly") for mount in container["volumeMounts"])
+        found["TMPDIR"] = str(self.folder / ("tmp" if has_tmp else "read-only"))
+        return found if pod == JOB else found | {"QUORATE_BASE_PORT": str(self.ports[pod])}
 
     def volume(self, pod: int) -> pathlib.Path:
         return self.folder / f"volume-{pod}"
@@ -73,11 +79,32 @@ class Pods:
     def empty(self, pod: int) -> None:
         shutil.rmtree(self.volume(pod))
 
-    def run(self, pod: int, words: list[str], container: Object | None = None) -> subprocess.CompletedProcess[str]:
-        """Runs `quorate` in a pod, or in another container with that pod's volume."""
+    def run(self, pod: int, words: list[str], stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs `quorate` in a pod, as `kubectl exec -i` does. Each character of its input and output is a byte."""
         command = [self.binary, *(self.local(word, pod) for word in words)]
-        variables = self.variables(pod, container or self.containers[pod])
-        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False, timeout=60)
+        variables = self.variables(pod, self.containers[pod])
+        ran = subprocess.run(command, env=variables, input=stdin.encode("latin-1"), capture_output=True, check=False, timeout=60)
+        return subprocess.CompletedProcess(command, ran.returncode, ran.stdout.decode("latin-1"), ran.stderr.decode())
+
+    def claim(self, name: str) -> pathlib.Path:
+        number = name.removeprefix(f"data-{RELEASE}-")
+        return self.volume(int(number)) / "lib/quorate" if number.isdigit() else self.folder / f"claim-{name}"
+
+    def run_job(self, pod: Object, secrets: dict[str, dict[str, str]] | None = None) -> subprocess.CompletedProcess[str]:
+        """Runs a Job's pod. Below /var, it has only the claims that it mounts."""
+        [container] = pod["spec"]["containers"]
+        claims = {one["name"]: one["persistentVolumeClaim"]["claimName"] for one in pod["spec"]["volumes"] if "persistentVolumeClaim" in one}
+        if self.volume(JOB).exists():
+            shutil.rmtree(self.volume(JOB))
+        for mount in container["volumeMounts"]:
+            if mount["name"] in claims:
+                link, claim = pathlib.Path(self.local(mount["mountPath"], JOB)), self.claim(claims[mount["name"]])
+                claim.mkdir(parents=True, exist_ok=True)
+                link.parent.mkdir(parents=True, exist_ok=True)
+                link.symlink_to(claim)
+        variables = {name: value for one in container.get("envFrom", ()) for name, value in (secrets or {})[one["secretRef"]["name"]].items()}
+        command = [self.binary, *(self.local(word, JOB) for word in container["args"])]
+        return subprocess.run(command, env=variables | self.variables(JOB, container), capture_output=True, text=True, check=False, timeout=60)
 
     def passes(self, pod: int, probe: str) -> bool:
         assert self.processes[pod].poll() is None, f"pod {pod} has exited"
