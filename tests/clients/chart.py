@@ -142,6 +142,7 @@ def a_restore_is_confirmed_and_has_one_source(helm: Helm) -> None:
     assert restore["envFrom"] == [{"secretRef": {"name": "theirs"}}] and len(restore["volumeMounts"]) == 1, restore
     assert found["CronJob"] == helm.render(backup=backup)["CronJob"]
     refuses(helm, "--set 'restore.1.from=newest,restore.1.options={skip}'", backup=backup, restore=newest | {"options": ["skip"]})
+    refuses(helm, "--set 'restore.1.from=newest'", backup=backup, restore=newest | {"options": []})
     refuses(helm, "restore.2 is for a later upgrade", backup=backup, restore={2: newest})
     refuses(helm, "no source", restore={1: newest})
     refuses(helm, "set restore.from", backup=backup, restore={1: {"options": ["replace"]}})
@@ -192,6 +193,16 @@ def pods_are_checked_without_their_stateful_set(helm: Helm) -> None:
     refuses(helm, "pod cache-4 may still hold replicas")
     refuses(helm, "a node is not ready", nodes=4)
     assert variables(helm, nodes=4, upgradeUnready=1)["QUORATE_ANNOUNCE_PEER"] == "cache-1.cache-nodes:7101"
+
+
+def what_an_uninstalled_release_leaves_holds_up_no_new_one(helm: Helm) -> None:
+    helm.install(helm.render(nodes=5, bootstrapNodes=5)["StatefulSet"], dict.fromkeys(range(1, 6), STARTING))
+    helm.show("StatefulSet", {})
+    labels = {"app.kubernetes.io/name": "quorate-recover", "app.kubernetes.io/instance": "cache"}
+    helm.show("Job", {"cache-recover-4-1": {"metadata": {"labels": labels}, "status": {"conditions": [{"type": "Failed", "status": "True"}]}}})
+    helm.is_upgrade = False
+    assert helm.render()["StatefulSet"]["spec"]["replicas"] == 3
+    refuses(helm, "only in `helm upgrade`", restore={1: {"from": "newest", "claim": "backups"}})
 
 
 def no_value_switches_a_check_off_for_good(helm: Helm) -> None:
@@ -267,6 +278,7 @@ TESTS = (
     a_recovery_needs_stopped_nodes_and_only_the_survivors_volumes,
     volumes_change_only_by_the_printed_steps,
     pods_are_checked_without_their_stateful_set,
+    what_an_uninstalled_release_leaves_holds_up_no_new_one,
     no_value_switches_a_check_off_for_good,
     relays_are_optional_and_select_only_their_own_pods,
     relays_install_only_if_asked_and_log_in_like_backups,

@@ -1,10 +1,13 @@
 {{/* Refuses an upgrade that could cost a quorum or data, or that Kubernetes would refuse halfway. */}}
 {{- define "quorate.checkUpgrade" -}}
+{{- /* A new release may find pods and Jobs that an uninstalled one has left. */}}
+{{- if or .Release.IsUpgrade (lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name) }}
 {{- include "quorate.checkRecover" . }}
 {{- include "quorate.checkRestore" . }}
 {{- include "quorate.checkNames" . }}
 {{- include "quorate.checkVolumes" . }}
 {{- include "quorate.checkPods" . }}
+{{- end }}
 {{- end }}
 
 {{- define "quorate.checkNames" -}}
@@ -17,7 +20,7 @@
 {{- fail (printf "bootstrapNodes can't be changed: set it to %d again" $count) }}
 {{- end }}
 {{- else }}
-{{- if and .Release.IsUpgrade (not .Values.clusterDomain) (include "quorate.installedClaims" . | fromJson) }}
+{{- if and (not .Values.clusterDomain) (include "quorate.installedClaims" . | fromJson) }}
 {{- fail (print "neither the StatefulSet nor a pod is left to tell the nodes' names. Add --set clusterDomain=cluster.local, or "
   "clusterDomain=none if QUORATE_BOOTSTRAP in `helm get manifest` has names without .svc") }}
 {{- end }}

@@ -45,10 +45,12 @@
 {{- toJson $found }}
 {{- end }}
 
-{{/* QUORATE_BOOTSTRAP of the StatefulSet, or else of one of its pods. */}}
+{{/* QUORATE_BOOTSTRAP of the StatefulSet, or in an upgrade without it, of one of its pods. */}}
 {{- define "quorate.installedBootstrap" -}}
 {{- $pod := lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "spec" "template" dict }}
-{{- $pod = $pod | default (include "quorate.installedPods" . | fromJson | values | first) | default dict }}
+{{- if and (not $pod) .Release.IsUpgrade }}
+{{- $pod = include "quorate.installedPods" . | fromJson | values | first | default dict }}
+{{- end }}
 {{- range dig "spec" "containers" list $pod }}
 {{- range .env }}
 {{- if eq .name "QUORATE_BOOTSTRAP" }}{{ .value }}{{ end }}

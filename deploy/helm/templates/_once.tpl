@@ -45,8 +45,10 @@ Values directly under COMMAND are a draft, which has `isDraft`. Its check must r
 {{- define "quorate.requestOption" -}}
 {{- $pairs := list }}
 {{- range $key, $value := omit .request "isDraft" }}
+{{- if $value }}
 {{- $text := kindIs "slice" $value | ternary (printf "{%s}" (join "," $value)) (toString $value) }}
 {{- $pairs = append $pairs (printf "%s.%d.%s=%s" $.command $.root.Release.Revision $key $text) }}
+{{- end }}
 {{- end }}
 {{- printf "--set '%s'" (join "," $pairs) }}
 {{- end }}

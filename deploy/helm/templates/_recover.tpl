@@ -1,3 +1,4 @@
+{{/* Refuses a recovery that is not prepared, and any other upgrade in the middle of one. */}}
 {{- define "quorate.checkRecover" -}}
 {{- $job := dict "root" . "command" "recover" }}
 {{- $request := include "quorate.request" $job | fromJson }}

@@ -1,3 +1,4 @@
+{{/* Refuses a restore that is incomplete or unconfirmed, or would run beside another. */}}
 {{- define "quorate.checkRestore" -}}
 {{- $job := dict "root" . "command" "restore" }}
 {{- $request := include "quorate.request" $job | fromJson }}
@@ -25,9 +26,10 @@
 {{- else }}
 {{- /* Helm reuses no values of a failed upgrade, so its command was repeated. That would succeed without restoring anything. */}}
 {{- range $revision, $earlier := .Values.restore }}
-{{- if and $earlier (printf "%s-%s" (include "quorate.jobPrefix" $job) $revision | get $jobs | eq "Failed") }}
-{{- fail (printf "the restore of revision %s has failed. Remove restore.%s, or try again with this instead:\n\n    %s\n"
-  $revision $revision (include "quorate.requestOption" (set $job "request" $earlier))) }}
+{{- $name := printf "%s-%s" (include "quorate.jobPrefix" $job) $revision }}
+{{- if and $earlier (eq (get $jobs $name) "Failed") }}
+{{- fail (printf "the Job %s has failed. Delete it to upgrade without a restore, or try again with this instead:\n\n    %s\n"
+  $name (include "quorate.requestOption" (set $job "request" $earlier))) }}
 {{- end }}
 {{- end }}
 {{- end }}

@@ -1,6 +1,6 @@
 """Renders the Helm chart against a mock API server on loopback, so that its `lookup` calls find what a test has put there.
 
-Each call is an upgrade to revision 1. kubernetes.py has a real API server, for what depends on earlier revisions or on controllers.
+Each call is revision 1. kubernetes.py has a real API server, for what depends on earlier revisions or on controllers.
 """
 
 import http.server
@@ -40,8 +40,8 @@ def variables_of_pod(container: Object, index: int) -> dict[str, str]:
     fields = {"metadata.name": f"{RELEASE}-{index}", "metadata.labels['apps.kubernetes.io/pod-index']": str(index)}
     found: dict[str, str] = {}
     for variable in container["env"]:
-        if "value" in variable:
-            found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable["value"])
+        if "valueFrom" not in variable:  # an API server leaves an empty value out
+            found[variable["name"]] = re.sub(r"\$\((\w+)\)", lambda match: found[match[1]], variable.get("value", ""))
         else:
             found[variable["name"]] = fields.get(variable["valueFrom"]["fieldRef"]["fieldPath"], "")
     return found
@@ -77,7 +77,7 @@ class Helm(http.server.ThreadingHTTPServer):
 
     def __init__(self, folder: pathlib.Path) -> None:
         super().__init__(("127.0.0.1", 0), Handler)
-        self.folder, self.chart, self.pages = folder, CHART, discovery()
+        self.folder, self.chart, self.pages, self.is_upgrade = folder, CHART, discovery(), True
         config = {
             "clusters": [{"name": "mock", "cluster": {"server": f"http://127.0.0.1:{self.server_port}"}}],
             "contexts": [{"name": "mock", "context": {"cluster": "mock"}}],
@@ -116,7 +116,7 @@ class Helm(http.server.ThreadingHTTPServer):
 
     def resources(self, **values: object) -> list[Object]:
         command = ["helm", "template", RELEASE, str(self.chart), "--namespace", NAMESPACE, "--values", "-", "--kube-version", "1.30"]
-        command += ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation"]
+        command += ["--dry-run=server", f"--is-upgrade={self.is_upgrade}", "--disable-openapi-validation"]
         variables = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "KUBECONFIG": str(self.folder / "kubeconfig")}
         given = json.dumps({"image": "example.com/quorate:1", **values})
         ran = subprocess.run(command, input=given, env=variables, capture_output=True, text=True, check=False, timeout=60)
