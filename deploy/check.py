@@ -33,7 +33,8 @@ URL = "postgres://relay:word@postgres:5432/shop"
 VARIANTS = (
     [],
     ["--set", "backup.url=s3://bucket/cache,backup.secret=keys,backup.env.AWS_REGION=here"],
-    ["--set", "backup.claim=backups,backup.keep=3"],
+    ["--set", "backup.url=s3://bucket/cache,backup.serviceAccount.annotations.role=backups,backup.caBundle.secret=cas"],
+    ["--set", "backup.claim=backups,backup.keep=3,storage.temporarySize=5Gi"],
     ["--set", f"{RELAYS},relays.b_2.allow={{web,jobs}},relays.b_2.env.PGSSLMODE=require"],
     ["--set", "nodes=1,bootstrapNodes=1"],
     ["--set", "nodes=5,storage.className=fast,secret=other", "--set-json", f"settings={SETTINGS}"],

@@ -198,8 +198,10 @@ def pods_are_checked_without_their_stateful_set(helm: Helm) -> None:
 def what_an_uninstalled_release_leaves_holds_up_no_new_one(helm: Helm) -> None:
     helm.install(helm.render(nodes=5, bootstrapNodes=5)["StatefulSet"], dict.fromkeys(range(1, 6), STARTING))
     helm.show("StatefulSet", {})
+    helm.show("Service", {})
     labels = {"app.kubernetes.io/name": "quorate-recover", "app.kubernetes.io/instance": "cache"}
-    helm.show("Job", {"cache-recover-4-1": {"metadata": {"labels": labels}, "status": {"conditions": [{"type": "Failed", "status": "True"}]}}})
+    failed = {"conditions": [{"type": "Failed", "status": "True"}]}
+    helm.show("Job", {"cache-recover-4-1": {"metadata": {"labels": labels}, "status": failed}})
     helm.is_upgrade = False
     assert helm.render()["StatefulSet"]["spec"]["replicas"] == 3
     refuses(helm, "only in `helm upgrade`", restore={1: {"from": "newest", "claim": "backups"}})

@@ -36,7 +36,7 @@ class Release:
         for pod in (1, 2, 3):
             self.pods.start(pod, container_of(workload))
         self.pods.wait_ready(1, 2, 3)
-        self.helm.install(workload, dict.fromkeys((1, 2, 3), {"ready": True}))
+        self.helm.install(workload, {pod: {"ready": True} for pod in (1, 2, 3)})
 
     def client(self, pod: int) -> redis.Redis:
         files = {"ssl_ca_certs": "authority.pem", "ssl_certfile": "node-1.pem", "ssl_keyfile": "node-1.key"}
@@ -83,7 +83,7 @@ def an_archive_goes_out_of_a_pod_and_into_another(release: Release) -> None:
     equal(list((release.pods.folder / "tmp").iterdir()), [])
 
 
-def one_survivor_refills_the_others(release: Release) -> None:
+def a_single_survivor_is_recovered(release: Release) -> None:
     pods, helm = release.pods, release.helm
     for pod in (1, 3, 2):
         pods.stop(pod, signal.SIGKILL)
@@ -98,9 +98,11 @@ def one_survivor_refills_the_others(release: Release) -> None:
     equal(release.keys(3), KEYS)
 
 
+TESTS = (a_restore_reads_what_the_backup_job_wrote, an_archive_goes_out_of_a_pod_and_into_another, a_single_survivor_is_recovered)
+
 if __name__ == "__main__":
     with tempfile.TemporaryDirectory() as folder, Pods(pathlib.Path(folder)) as running:
         installed = Release(running)
-        for test in (a_restore_reads_what_the_backup_job_wrote, an_archive_goes_out_of_a_pod_and_into_another, one_survivor_refills_the_others):
+        for test in TESTS:
             test(installed)
             print(f"ok      {test.__name__}", flush=True)

@@ -170,8 +170,9 @@ def a_restore_from_a_bucket_runs_once(operator: Operator) -> None:
     others = "relays.shop.secret=pg,relays.shop.install=true,storage.temporarySize=1Gi,backup.caBundle.configMap=cas"
     operator.install(f"--set backup.url=s3://bucket/cache,backup.secret=keys,backup.serviceAccount.annotations.role=backups,{others}")
     wait_until("the relays have pods", lambda: sum("relay" in name for name in operator.uids()) == 2)
-    operator.upgrade("--set backup.caBundle.configMap=")
-    operator.run(f"kubectl create job --from=cronjob/{RELEASE}-backup first && kubectl wait --for=condition=complete --timeout=2m job/first")
+    operator.upgrade("--set backup.caBundle.configMap=")  # this bucket has no TLS
+    operator.run(f"kubectl create job --from=cronjob/{RELEASE}-backup first")
+    operator.run("kubectl wait --for=condition=complete --timeout=2m job/first")
     operator.client().set("later", "is deleted")
     operator.upgrade(operator.follow(operator.fails("--set 'restore.from=newest,restore.options={replace}'", "To confirm it")))
     equal(operator.keys(), KEYS)
@@ -218,7 +219,12 @@ def two_survivors_of_five_recover_once(operator: Operator) -> None:
 
 def a_joined_survivor_starts_before_the_first_pod(operator: Operator) -> None:
     operator.install("--set nodes=2,bootstrapNodes=1")
-    wait_until("the second node has a replica", lambda: "With 2 replicas" in operator.pods.run(1, ["replicas", f"--addr={RELEASE}:6379"]).stdout)
+
+    def has_two_replicas() -> bool:
+        ran = operator.pods.run(1, ["replicas", f"--addr={RELEASE}:6379"])
+        return ran.returncode == 0 and "With 2 replicas" in ran.stdout
+
+    wait_until("the second node has its replicas", has_two_replicas)
     lose(operator, 1)
     options = operator.follow(operator.fails("--set 'recover.survivors={2},recover.lost={1}'", "Stop all nodes"))
     operator.kubelet.down = set()

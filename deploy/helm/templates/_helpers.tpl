@@ -10,7 +10,9 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 {{- end }}
 
 {{- define "quorate.bootstrapCount" -}}
-{{- with (include "quorate.settings" . | fromJson).bootstrap }}{{ splitList "," . | len }}{{ else }}{{ int .Values.bootstrapNodes }}{{ end }}
+{{- with (include "quorate.settings" . | fromJson).bootstrap }}{{ splitList "," . | len }}
+{{- else }}{{ int .Values.bootstrapNodes }}
+{{- end }}
 {{- end }}
 
 {{/* What follows POD.SERVICE in the names of pods. An upgrade keeps it unless asked, since certificates depend on it. */}}

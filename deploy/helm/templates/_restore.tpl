@@ -20,7 +20,7 @@
 {{- end }}
 {{- end }}
 {{- if $request.isDraft }}
-{{- fail (printf "a restore changes the cluster's keys, users and settings. To confirm it, repeat the upgrade with this instead:\n\n    %s\n"
+{{- fail (printf "a restore changes keys, users and settings. To confirm it, repeat the upgrade with this instead:\n\n    %s\n"
   (include "quorate.requestOption" (set $job "request" $request))) }}
 {{- end }}
 {{- else }}

@@ -31,7 +31,7 @@
 {{- end }}
 {{- end }}
 
-{{/* For the archives of `quorate backup -` and `restore -`. On the data volume, they could fill it, and what a killed one left would stay. */}}
+{{/* For the archives of `quorate backup -` and `restore -`. They could fill the data volume, and would stay there after a kill. */}}
 {{- define "quorate.temporaryVolume" -}}
 - name: tmp
 {{- with .Values.storage.temporarySize }}

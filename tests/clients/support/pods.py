@@ -93,18 +93,20 @@ class Pods:
     def run_job(self, pod: Object, secrets: dict[str, dict[str, str]] | None = None) -> subprocess.CompletedProcess[str]:
         """Runs a Job's pod. Below /var, it has only the claims that it mounts."""
         [container] = pod["spec"]["containers"]
-        claims = {one["name"]: one["persistentVolumeClaim"]["claimName"] for one in pod["spec"]["volumes"] if "persistentVolumeClaim" in one}
+        claims = {one["name"]: claim["claimName"] for one in pod["spec"]["volumes"] if (claim := one.get("persistentVolumeClaim"))}
         if self.volume(JOB).exists():
             shutil.rmtree(self.volume(JOB))
         for mount in container["volumeMounts"]:
             if mount["name"] in claims:
-                link, claim = pathlib.Path(self.local(mount["mountPath"], JOB)), self.claim(claims[mount["name"]])
-                claim.mkdir(parents=True, exist_ok=True)
+                link, folder = pathlib.Path(self.local(mount["mountPath"], JOB)), self.claim(claims[mount["name"]])
+                folder.mkdir(parents=True, exist_ok=True)
                 link.parent.mkdir(parents=True, exist_ok=True)
-                link.symlink_to(claim)
-        variables = {name: value for one in container.get("envFrom", ()) for name, value in (secrets or {})[one["secretRef"]["name"]].items()}
+                link.symlink_to(folder)
+        variables = self.variables(JOB, container)
+        for source in container.get("envFrom", ()):
+            variables = (secrets or {})[source["secretRef"]["name"]] | variables
         command = [self.binary, *(self.local(word, JOB) for word in container["args"])]
-        return subprocess.run(command, env=variables | self.variables(JOB, container), capture_output=True, text=True, check=False, timeout=60)
+        return subprocess.run(command, env=variables, capture_output=True, text=True, check=False, timeout=60)
 
     def passes(self, pod: int, probe: str) -> bool:
         assert self.processes[pod].poll() is None, f"pod {pod} has exited"
