@@ -54,6 +54,7 @@ class Operator:
         self.client().mset(KEYS)
 
     def uninstall(self) -> None:
+        self.run("kubectl delete statefulsets,deployments --all --cascade=foreground")
         self.run(f"helm uninstall {RELEASE} && kubectl delete jobs,pods,pvc,secrets --all")
 
     def upgrade(self, options: str = "") -> str:
@@ -209,7 +210,7 @@ def two_survivors_of_five_recover_once(operator: Operator) -> None:
     operator.upgrade(options.replace("recover.3", "recover.4").replace("9", "5"))
     operator.wait_ready()
     equal(operator.keys(), KEYS)
-    operator.run(f"kubectl delete jobs --selector app.kubernetes.io/name=quorate-recover,app.kubernetes.io/instance={RELEASE}")
+    operator.run("kubectl delete jobs --selector app.kubernetes.io/name=quorate-recover --cascade=foreground")
     before = operator.uids()
     operator.upgrade()
     operator.run(f"helm rollback {RELEASE} 4")
