@@ -210,6 +210,7 @@ def what_an_uninstalled_release_leaves_holds_up_no_new_one(helm: Helm) -> None:
 def no_value_switches_a_check_off_for_good(helm: Helm) -> None:
     helm.install(helm.render()["StatefulSet"], THREE | {2: STARTING})
     helm.render(upgradeUnready=1)
+    helm.install(helm.render(upgradeUnready=True)["StatefulSet"], THREE | {2: STARTING})
     refuses(helm, "add --set upgradeUnready=1", upgradeUnready=True)
     helm.install(helm.render(upgradeUnready=1)["StatefulSet"], THREE)
     helm.render(upgradeUnready=True)

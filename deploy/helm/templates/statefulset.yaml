@@ -10,6 +10,8 @@ kind: StatefulSet
 metadata:
   name: {{ .Release.Name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
+  annotations:
+    quorate/upgrade-unready: {{ eq (toString .Values.upgradeUnready) "true" | quote }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
   replicas: {{ sub (add1 .Values.nodes) $first }}
