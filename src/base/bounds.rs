@@ -260,6 +260,14 @@ bounds! {
     TRAFFIC_POINTS_MAX = 720, tiny 1..=2, by Test("steps_have_rates_and_latencies_of_their_own_and_an_hour_of_them_is_kept");
     /// Keys whose uses a node counts. A new one replaces the least used.
     HOT_KEYS_MAX = 64, tiny 1..=2, by Swarm;
+    /// Prefixes in the table of a walk over a shard's keys. Beyond it, the smaller half is dropped.
+    COUNTED_PREFIXES_MAX = 16 << 10, tiny 4..=16, by Test("large_prefixes_and_keys_are_found_among_more_prefixes_than_fit");
+    /// Results of such walks that a node keeps or waits for: one for each shard and each set of rights to keys. Further ones are refused.
+    KEY_COUNTS_MAX = 2048, tiny 1..=4, by Test("counts_run_one_at_a_time_and_their_number_is_bounded");
+    /// Connections that end while a node measures its clients, and still count.
+    ENDED_CONNECTIONS_MAX = 16 << 10, tiny 1..=4, by Test("only_the_window_counts_also_for_some_connections_that_end_in_it");
+    /// Events of one kind that a node remembers: the newest.
+    EVENTS_KEPT = 256, tiny 1..=4, by Test("a_flood_of_events_displaces_only_the_oldest_of_its_kind");
     /// Sampled slots of a group's newest writes.
     WRITE_SAMPLES_MAX = 8192, tiny 1..=4, by Swarm;
     /// Entries of `ACL LOG`.

@@ -52,6 +52,7 @@ mod settings;
 
 pub use health::{ArchiveStatus, Cause, DiskStatus, MemoryStatus, Report, SickStatus, Sickness};
 pub use node::Node;
+pub use operating::activity::{Activity, ClusterEvent, ClusterKeys, Gathered, Unanswered};
 pub use operating::feeds::{Feeds, new_feed};
 pub use operating::joining::error::JoinError;
 pub use operating::joining::newcomer::{join, look_for_cluster};
@@ -60,6 +61,7 @@ pub use operating::map::leaders::LeaderRow;
 pub use operating::map::shards::{Giving, ShardRow, SlotsRow};
 pub use operating::map::topology::{Routes, ShownNode, Topology};
 pub use operating::map::view::{NodeRow, PlanRow, Presence, Reason};
+pub use operating::recording::record_events;
 pub use operating::sentinel::HostMasters;
 pub use operating::services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use operating::services::leaving::Leaving;
@@ -79,6 +81,7 @@ pub use operating::status::{NodeStatus, ShardShare};
 pub use operating::{map, status};
 pub use quorate_txn::{Execution, Outcome, Transaction};
 pub use rpc::absences::{Absence, Halt};
+pub use rpc::activity::{BusyClient, EventKind, KeyScope, KeySelector, LargeKey, Prefix};
 pub use rpc::known_users::KnownUsers;
 pub use rpc::payloads::{
     About, ClientPause, Kind, OpenTransaction, OpenTransactions, Release, ShardLoad, Size, TrafficPoint,

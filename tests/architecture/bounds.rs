@@ -87,6 +87,12 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     // How much of one thing is shown to people.
     ("base/limits.rs", "LISTED_ROWS_MAX LISTED_WAITS_MAX LISTED_KEY_BYTES_MAX SLOWLOG_ARGS_MAX SLOWLOG_ARG_BYTES_MAX SENT_MAX"),
     ("cluster/findings/words.rs", "NAMES_MAX"),
+    ("cluster/operating/activity/changes.rs", "TEXT_BYTES_MAX"),
+    ("cluster/operating/activity/clients.rs", "SHOWN_MAX"),
+    ("cluster/operating/activity/events.rs", "NAMES_MAX"),
+    ("cluster/operating/activity/keys.rs", "SHOWN_MAX"),
+    ("cluster/operating/activity/walk.rs", "LARGEST_MAX PREFIXES_MAX NAME_BYTES_MAX DEPTH_MAX"),
+    ("gateway/connections/measuring.rs", "NAME_BYTES_MAX"),
     ("gateway/access/refusals.rs", "NAME_BYTES_MAX"),
     ("gateway/observe/audit/mod.rs", "CHARS_MAX"),
     ("gateway/observe/breakdown.rs", "PARTS_MAX NAMED_MAX"),

@@ -12,6 +12,7 @@ fn finding(severity: Severity, cause: &str, culprit: String, what: String, look:
         severity,
         cause: cause.into(),
         culprit,
+        node: None,
         what,
         look: look.into(),
     }

@@ -56,6 +56,8 @@ pub struct Finding {
     pub cause: String,
     /// Such as "node 2" or "zone a".
     pub culprit: String,
+    /// The culprit's id, if that is one node.
+    pub node: Option<NodeId>,
     /// One sentence without a full stop. Anybody may read it.
     pub what: String,
     /// What to look at or to do. It may name files and users.
@@ -63,7 +65,7 @@ pub struct Finding {
 }
 
 impl Finding {
-    fn of(fault: &Fault, culprit: String) -> Finding {
+    fn of(fault: &Fault, node: Option<NodeId>, culprit: String) -> Finding {
         let (cause, severity, _) = fault.weight();
         Finding {
             severity,
@@ -71,6 +73,7 @@ impl Finding {
             what: fault.what(&culprit),
             look: fault.advice(),
             culprit,
+            node,
         }
     }
 }
@@ -243,21 +246,21 @@ fn of_nodes(facts: &Facts, usable: &Usable) -> (Vec<Finding>, Vec<Finding>) {
     let known = usable.0.iter().flat_map(|(id, it)| {
         it.faults
             .iter()
-            .map(move |fault| (fault.clone(), format!("node {id}")))
+            .map(move |fault| (fault.clone(), Some(*id), format!("node {id}")))
     });
     let unknown = facts.silent_addresses.iter();
     let mut all: Vec<_> = known
-        .chain(unknown.map(|(address, why)| (Fault::Silent(why.clone()), address.clone())))
+        .chain(unknown.map(|(address, why)| (Fault::Silent(why.clone()), None, address.clone())))
         .collect();
-    all.sort_by(|(one, _), (other, _)| one.cmp(other));
+    all.sort_by(|(one, ..), (other, ..)| one.cmp(other));
     let (mut causes, mut others) = (Vec::new(), Vec::new());
-    for (fault, culprit) in all {
+    for (fault, node, culprit) in all {
         let is_cause = facts.lost.iter().any(|group| match &fault {
             Fault::Halted(_) => true,
             Fault::Sick(sick) => group.has_majority() && group.replicas.contains(&sick.node),
             _ => false,
         });
-        let finding = Finding::of(&fault, culprit);
+        let finding = Finding::of(&fault, node, culprit);
         if is_cause {
             let severity = Severity::Outage;
             causes.push(Finding { severity, ..finding });

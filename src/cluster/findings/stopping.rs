@@ -128,6 +128,7 @@ impl Stopping<'_> {
                 severity: Severity::Warning,
                 cause: "zone_has_quorum".into(),
                 culprit: format!("zone {zone}"),
+node: None,
                 what: format!("The loss of zone {zone} would end the quorum of {}", self.named(&broken)),
                 look: "To survive the loss of any zone, have nodes in at least three. Replicas spread over them by themselves.".into(),
             })

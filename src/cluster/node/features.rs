@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use super::state::{Pauser, ServerCommands};
+use crate::operating::activity::Activity;
 use crate::operating::sentinel::HostMasters;
 use crate::operating::services::chores::IsPaused;
 use crate::rpc::messages::PeerRequest;
@@ -63,6 +64,15 @@ impl Node {
     pub fn show_certificate(&self, certificate: Arc<Credentials>) {
         // Can't fail: this is called once.
         let _ = self.node_state().certificate.set(certificate);
+    }
+
+    /// The cluster's largest keys, busiest clients and recent events.
+    #[must_use]
+    pub fn activity(&self) -> Activity<'_> {
+        Activity {
+            own: &self.node_state().activity,
+            router: self.router(),
+        }
     }
 
     /// Lets `TXN LIST` show the transactions that this node's clients have begun.

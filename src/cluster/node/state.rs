@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::health::Health;
+use crate::operating::activity::OwnActivity;
 use crate::operating::copies::Copies;
 use crate::operating::sentinel::HostMasters;
 use crate::operating::services::settings::LocalSettings;
@@ -120,6 +121,8 @@ pub(crate) struct NodeState {
     pub late: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Copies of shards, for backups.
     pub copies: Copies,
+    /// Counts of keys, the busiest clients and events, for operators.
+    pub activity: Arc<OwnActivity>,
     /// The node's certificate, if it has one. Set soon after the start.
     pub certificate: Arc<OnceLock<Arc<Credentials>>>,
 }
@@ -183,6 +186,7 @@ impl NodeState {
             repair: Arc::default(),
             late: Arc::default(),
             copies: Copies::default(),
+            activity: Arc::default(),
             certificate: Arc::default(),
         }
     }

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::absences::{Absence, EntryReply, EntryRequest};
+use super::activity::{ActivityReply, ActivityRequest};
 use super::payloads::About;
 use super::payloads::LogEnd;
 use super::payloads::MemoryRequest;
@@ -207,6 +208,8 @@ pub enum PeerRequest {
     PulseWithReport(NodeId),
     /// The group's leader: why it leads, in words.
     WhyLeading,
+    /// Any node or replica: its keys, clients or events, for operators.
+    Activity(ActivityRequest),
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -364,6 +367,7 @@ pub enum PeerReply {
     PulseWithReport(Box<FullPulse>),
     /// Empty: it has not decided yet.
     WhyLeading(String),
+    Activity(ActivityReply),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -542,7 +546,7 @@ mod tests {
 
     #[test]
     fn requests_of_wire_version_20_keep_their_bytes() {
-        let cases: [(PeerRequest, &[u8]); 6] = [
+        let cases: [(PeerRequest, &[u8]); 7] = [
             (
                 PeerRequest::IsNumberAhead(RequestId { session: 7, seq: 9 }),
                 &[1, 3, 54, 7, 9],
@@ -555,6 +559,7 @@ mod tests {
             (PeerRequest::OpenTransactions, &[1, 3, 58]),
             (PeerRequest::PulseWithReport(2), &[1, 3, 59, 2]),
             (PeerRequest::WhyLeading, &[1, 3, 60]),
+            (PeerRequest::Activity(ActivityRequest::Events), &[1, 3, 61, 2]),
         ];
         for (ask, bytes) in cases {
             let group = GroupId::Shard(3);
@@ -573,6 +578,13 @@ mod tests {
         assert_eq!(plain[..], [37, 0, 0, 1, 0, 1, b'c', 1, b'm']);
         let ranked = of(PeerReply::RankedVote(yes(), vec![(5, message())]));
         assert_eq!(ranked[..], [44, 0, 0, 1, 5, 0, 1, b'c', 1, b'm']);
+    }
+
+    #[test]
+    fn activity_is_encoded_as_in_the_version_that_it_came_with() {
+        let reply = PeerReply::Activity(ActivityReply::Counting);
+        assert_eq!(codec::encode(&reply).expect("it can be encoded"), [54, 1]);
+        assert_eq!(PeerRequest::Activity(ActivityRequest::Events).since(), 20);
     }
 
     #[test]

@@ -2,6 +2,7 @@
 //! Imports nothing else of `cluster` but `settings` and `health`.
 
 pub(crate) mod absences;
+pub(crate) mod activity;
 pub(crate) mod agreed;
 pub(crate) mod asking;
 pub(crate) mod bundles;

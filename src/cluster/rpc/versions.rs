@@ -29,6 +29,7 @@ impl PeerRequest {
             | PeerRequest::Bundle(_)
             | PeerRequest::PulseWithReport(_)
             | PeerRequest::WhyLeading
+            | PeerRequest::Activity(_)
             | PeerRequest::OpenTransactions => 20,
             PeerRequest::Copy(CopyRequest::NativePart { .. })
             | PeerRequest::Absences(..)

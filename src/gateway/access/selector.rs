@@ -7,6 +7,7 @@ use super::allowed::Allowed;
 use super::ordered::Ordered;
 use crate::catalogue::facts::{self, CATEGORIES};
 use quorate_base::database::name_of;
+use quorate_cluster::KeySelector;
 use quorate_machine::glob::matches;
 
 /// Why a rule is refused. The texts are Redis's.
@@ -277,6 +278,21 @@ impl Selector {
         self.keys
             .as_ref()
             .is_none_or(|patterns| patterns.iter().any(fits) && !self.hidden.iter().any(|name| name == key))
+    }
+
+    /// The keys that may be read, for other nodes to apply. `None`: all.
+    #[must_use]
+    pub(crate) fn readable_keys(&self) -> Option<KeySelector> {
+        let readable = self
+            .keys
+            .as_ref()
+            .filter(|_| !self.reads_every_key())?
+            .iter()
+            .filter(|known| known.access.reads);
+        Some(KeySelector {
+            patterns: readable.map(|known| known.pattern.clone()).collect(),
+            except: self.hidden.clone(),
+        })
     }
 
     /// Whether all keys that begin with one of these prefixes may be read. Only patterns that end with `*` can say so.

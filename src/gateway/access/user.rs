@@ -9,6 +9,7 @@ use sha2::{Digest, Sha256};
 use super::limits::{self, Limits};
 use super::ordered::Ordered;
 use super::selector::{RuleError, Selector};
+use quorate_cluster::KeyScope;
 use quorate_machine::users::UserRules;
 
 /// The length of a password's hash in hexadecimal digits.
@@ -143,6 +144,13 @@ impl User {
     #[must_use]
     pub(crate) fn hashes(&self) -> &Ordered<Bytes> {
         &self.passwords
+    }
+
+    /// The keys that one of its selectors may read.
+    #[must_use]
+    pub(crate) fn readable_keys(&self) -> KeyScope {
+        let each: Option<Vec<_>> = self.selectors.iter().map(Selector::readable_keys).collect();
+        each.map_or(KeyScope::All, KeyScope::Matching)
     }
 
     /// Whether anybody can log in as this user.

@@ -2,6 +2,7 @@
 //! import `catalogue`, `observe`, `connections`, `shared` and `burst`.
 
 pub(crate) mod acl;
+pub(crate) mod activity;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod config;

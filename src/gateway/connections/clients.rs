@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -15,8 +15,10 @@ use tokio::time::{Instant, sleep, timeout};
 use super::buffers::Buffers;
 use super::filters::{About, Asks, Filters};
 use super::following::Following;
+use super::measuring::Ended;
 use super::pause::Runs;
 use super::signal::Signal;
+use super::totals::Totals;
 use crate::access::accounts::{Account, Accounts, Login};
 use crate::catalogue::errors::text;
 use quorate_base::Reply;
@@ -28,7 +30,7 @@ use quorate_machine::commands::parse_i64;
 /// The part of a connection that other tasks can access.
 #[derive(Debug)]
 pub(crate) struct Client {
-    id: u64,
+    pub(super) id: u64,
     address: String,
     /// The node's address that the client has connected to.
     local_address: String,
@@ -36,10 +38,9 @@ pub(crate) struct Client {
     certified: OnceLock<String>,
     /// If the client is behind a proxy: the address at which it has reached that. Empty for a Unix socket.
     proxy: OnceLock<String>,
-    since: Instant,
+    pub(super) since: Instant,
     pub buffers: Buffers,
-    /// How many of its commands have run.
-    commands: AtomicU64,
+    pub totals: Totals,
     pub(super) seen: Mutex<Seen>,
     pub(super) signal: Mutex<Option<Signal>>,
     /// False if `signal` is `None`. Every request reads it, so it needs no lock. Changed only while `signal` is locked.
@@ -129,10 +130,6 @@ impl Client {
     /// Updates what `CLIENT LIST` shows.
     pub(crate) fn note(&self, change: impl FnOnce(&mut Seen)) {
         change(&mut self.seen.lock());
-    }
-
-    pub(crate) fn note_commands(&self, count: usize) {
-        self.commands.fetch_add(count as u64, Ordering::Relaxed);
     }
 
     #[must_use]
@@ -247,13 +244,13 @@ impl Client {
             id,
             address,
             local_address,
+            totals,
             ..
         } = self;
         let descriptor = self.buffers.descriptor.load(Ordering::Relaxed);
         let buffers = self.buffers.shown(size_of::<Client>());
         let (name, command) = (text(&seen.name), seen.command);
         let (lib, version) = (text(&seen.library.0), text(&seen.library.1));
-        let commands = self.commands.load(Ordering::Relaxed);
         let (database, user) = (seen.database, text(&seen.account.name));
         let begun = seen.begun.map_or_else(String::new, |begun| {
             let open = begun.of(*id);
@@ -267,7 +264,7 @@ impl Client {
         format!(
             "id={id} addr={address} laddr={local_address} fd={descriptor} name={name} age={age} idle={idle} flags={flags} db={database} sub={sub} \
              psub={psub} ssub={ssub} multi={multi} {buffers} cmd={command} user={user} redir={redirect} resp={resp} \
-             lib-name={lib} lib-ver={version} tot-cmds={commands}{begun}"
+             lib-name={lib} lib-ver={version} {totals}{begun}"
         )
     }
 }
@@ -276,6 +273,7 @@ impl Client {
 #[derive(Debug, Default)]
 pub(crate) struct Clients {
     all: Mutex<BTreeMap<u64, Arc<Client>>>,
+    pub(super) ended: Ended,
 }
 
 impl Clients {
@@ -289,7 +287,7 @@ impl Clients {
             proxy: OnceLock::new(),
             since: now,
             buffers: Buffers::new(now),
-            commands: AtomicU64::new(0),
+            totals: Totals::default(),
             seen: Mutex::new(Seen {
                 name: Bytes::new(),
                 library: (Bytes::new(), Bytes::new()),
@@ -321,7 +319,12 @@ impl Clients {
     pub(crate) fn leave(&self, id: u64) {
         if let Some(client) = self.all.lock().remove(&id) {
             client.inbox.close();
+            self.ended.note(client);
         }
+    }
+
+    pub(super) fn each(&self) -> Vec<Arc<Client>> {
+        self.all.lock().values().cloned().collect()
     }
 
     /// The inbox of a connection, or `None` if there is no such connection.

@@ -342,6 +342,7 @@ impl Output {
             let bytes = piece.content.bytes();
             let sent = ready!(poll_some(stream, &bytes[..bytes.len().min(turn)], cx))?;
             turn -= sent;
+            self.client.totals.note_sent(sent);
             self.taken = Instant::now();
             piece.content.advance(sent);
             if piece.content.bytes().is_empty() {
@@ -353,6 +354,7 @@ impl Output {
         }
         while !self.fresh.is_empty() {
             let sent = ready!(poll_some(stream, &self.fresh, cx))?;
+            self.client.totals.note_sent(sent);
             if sent == self.fresh.len() {
                 self.fresh.clear();
             } else {

@@ -41,6 +41,8 @@ pub(crate) struct Session {
     pub(super) login: Login,
     reader: Reader,
     buffer: BytesMut,
+    /// The bytes in it that the totals of the client include.
+    counted: usize,
     /// Permission to read large data, while it arrives.
     ticket: Option<Ticket>,
     /// Whether `buffer` may have grown for large data.
@@ -113,6 +115,7 @@ impl Session {
             login,
             reader: Reader::new(item_max),
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
+            counted: 0,
             ticket: None,
             had_ticket: false,
             out,
@@ -156,7 +159,9 @@ impl Session {
             if self.client.has_to_end() {
                 return self.out.end(stream).await;
             }
+            self.client.totals.note_received(self.buffer.len() - self.counted);
             self.take();
+            self.counted = self.buffer.len();
             let mut has_none = self.waiting.is_empty();
             let mut buffer = std::mem::take(&mut self.buffer);
             if self
@@ -260,7 +265,7 @@ impl Session {
                 }
             }
             let commands = std::mem::take(&mut request.commands);
-            self.client.note_commands(1);
+            self.client.totals.note_commands(1);
             self.shared.hot_keys.look_at(&commands);
             self.burst
                 .looked

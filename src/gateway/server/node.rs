@@ -21,7 +21,7 @@ use super::starting::{ClientProtocol, Starting};
 use super::{exposed, listening, pulse, rights, stopping, threads};
 use crate::access::configured::Configured;
 use crate::commands::sentinel::masters::Switches;
-use crate::commands::slow;
+use crate::commands::{activity, slow};
 use crate::connections::limits;
 use crate::observe::{process, stats};
 use crate::shared::Shared;
@@ -419,6 +419,7 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
     node.tell_traffic_by(Box::new(move |steps| asked.history.newest(steps)));
     let asked = Arc::clone(&shared);
     node.list_open_by(Box::new(move || asked.clients.open_transactions()));
+    activity::offer_clients(&node, Arc::clone(&shared));
     loop {
         tick.tick().await;
         tick.reset_after(until_beat(stats::SAMPLE_EVERY));
@@ -483,6 +484,7 @@ async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>,
         quorate_host::spawn(Arc::clone(node.cluster_users()).keep_users_confirmed());
         futures::join!(node.cluster_settings().settings_settled(), users.apply(node));
         quorate_host::spawn(users.warn(node.clone()));
+        quorate_cluster::record_events(node);
         starting.open();
     };
     futures::join!(serving, quorate_cluster::caught_up(node));

@@ -49,7 +49,7 @@ impl Bookkeeper {
     /// Counts commands that ran together.
     pub(super) fn count(&self, places: &[Option<StatsSlot>], replies: &[Reply], took: Duration) {
         let spread = self.node.settings().latency_tracking();
-        self.client.note_commands(places.iter().flatten().count());
+        self.client.totals.note_commands(places.iter().flatten().count());
         self.shared.stats.ran(places, replies, took, spread);
     }
 

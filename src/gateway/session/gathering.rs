@@ -115,7 +115,7 @@ impl Session {
                 break;
             };
             self.note_read(stream, input, read);
-            failed = input.take(requests);
+            failed = input.take_for(&self.client, requests);
         }
         input.gathering.end_wait(requests.len());
         failed

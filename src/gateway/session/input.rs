@@ -7,6 +7,7 @@ use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::gathering::Gathering;
+use crate::connections::clients::Client;
 use crate::connections::large::Ticket;
 use quorate_base::bounds::BURST_COMMANDS_MAX;
 use quorate_base::limits::BURST_BYTES_MAX;
@@ -32,6 +33,8 @@ pub(super) struct Input {
     room: usize,
     /// Whether the buffer is larger than usual.
     is_flooded: bool,
+    /// The bytes in the buffer that the totals of the client include.
+    counted: usize,
 }
 
 impl Input {
@@ -44,6 +47,7 @@ impl Input {
             gathering: Gathering::default(),
             room: 0,
             is_flooded: false,
+            counted: 0,
         }
     }
 
@@ -98,8 +102,21 @@ impl Input {
         self.buffer.len() - before
     }
 
+    /// As [`Input::take`], and counts the bytes that the client has sent since the last call. Many places read into the buffer, but only
+    /// this one takes from it.
+    pub(crate) fn take_for(
+        &mut self,
+        client: &Client,
+        requests: &mut VecDeque<Vec<Bytes>>,
+    ) -> Option<String> {
+        client.totals.note_received(self.buffer.len() - self.counted);
+        let failed = self.take(requests);
+        self.counted = self.buffer.len();
+        failed
+    }
+
     /// Moves complete requests to `requests`, up to the size of a burst. Returns the error if the next one is malformed.
-    pub(crate) fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
+    fn take(&mut self, requests: &mut VecDeque<Vec<Bytes>>) -> Option<String> {
         if requests.capacity() > REQUESTS_KEPT {
             requests.shrink_to(REQUESTS_KEPT);
         }

@@ -2,7 +2,7 @@
 //! retry doesn't execute it twice; `CALL` does so in one request (`numbered.rs`). `PIPELINE` tells whether commands on different
 //! slots have an order. `UPGRADE` shows the nodes' releases, `SLOWLOG` slow commands with where their time went. `BACKUP` is for
 //! `quorate backup`, `SETTINGS` for what `CONFIG SET` has stored. The others are about the cluster's shards (`commands/shards.rs`) and nodes
-//! (`commands/nodes.rs`), and about halted replicas (`commands/halted.rs`).
+//! (`commands/nodes.rs`), about halted replicas (`commands/halted.rs`), and about keys, clients and events (`commands/activity.rs`).
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use super::numbered::users_number;
 use super::transaction::Transaction;
 use crate::access::accounts::Login;
 use crate::burst::Order;
+use crate::commands::activity::Viewer;
 use crate::commands::{backup, config, halted, hot_keys, nodes, shards, slow, status, upgrade};
 use crate::shared::Shared;
 use quorate_base::Reply;
@@ -25,6 +26,7 @@ pub(super) async fn quorate(
     transaction: &mut Transaction,
     args: &[Bytes],
 ) -> Reply {
+    let viewer = Viewer { node, shared, login };
     match args {
         [sub] if sub.eq_ignore_ascii_case(b"status") => {
             match serde_json::to_vec(&status::status(node, shared)) {
@@ -37,6 +39,9 @@ pub(super) async fn quorate(
             slow::slowlog(node, &shared.slowlog, rest).await
         }
         [sub] if sub.eq_ignore_ascii_case(b"hotkeys") => hot_keys::hot_keys(&shared.hot_keys, node),
+        [sub] if sub.eq_ignore_ascii_case(b"bigkeys") => Box::pin(viewer.keys()).await,
+        [sub] if sub.eq_ignore_ascii_case(b"clients") => Box::pin(viewer.clients()).await,
+        [sub] | [sub, _] if sub.eq_ignore_ascii_case(b"events") => Box::pin(viewer.events(args.get(1))).await,
         [sub] if sub.eq_ignore_ascii_case(b"nodes") => nodes::nodes(node).await,
         [sub] if sub.eq_ignore_ascii_case(b"leaders") => Box::pin(nodes::leaders(node)).await,
         [sub] if sub.eq_ignore_ascii_case(b"routes") => nodes::routes(node),

@@ -394,8 +394,10 @@ impl Link<'_> {
                 }
                 tokio::select! {
                     biased;
-                    read = self.out.exchange(stream, Some(&mut buffer)) => if read? == Exchanged::Read(0) {
-                        return Ok(());
+                    read = self.out.exchange(stream, Some(&mut buffer)) => match read? {
+                        Exchanged::Read(0) => return Ok(()),
+                        Exchanged::Read(bytes) => self.client.totals.note_received(bytes),
+                        Exchanged::Sent => {}
                     },
                     bytes = &mut next, if has_loaded => break bytes,
                 }

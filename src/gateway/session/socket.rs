@@ -58,7 +58,7 @@ impl Session {
         );
         self.context = Context::of(hang_up.caller.clone());
         loop {
-            let mut failed = input.take(&mut requests);
+            let mut failed = input.take_for(&self.client, &mut requests);
             if failed.is_none() && self.expects_more(&mut input, &requests) {
                 failed = Box::pin(self.gather(&mut stream, &mut input, &mut requests)).await;
             }

@@ -159,6 +159,7 @@ impl Session {
     pub(super) fn end_waiting(&mut self, place: StatsSlot, waited: &Waited) {
         // It counts with a duration of 0, because waiting is no work.
         if let Waited::Answered(reply) = waited {
+            self.client.totals.note_commands(1);
             self.shared
                 .stats
                 .ran(&[Some(place)], std::slice::from_ref(reply), Duration::ZERO, false);

@@ -396,7 +396,8 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
     "quorate" "Quorate: STATUS; DIGEST; ONCE session seq below numbers the next write, so that it is executed once; CALL session \
             seq below command does so for one command; PIPELINE UNORDERED lets this connection's commands on different slots overtake each \
             other, which loads data faster, PIPELINE ORDERED ends that; ROUTES tells which node leads which slots; SLOWLOG [count] lists \
-            this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; NODES lists the cluster's \
+            this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; BIGKEYS the cluster's \
+            largest keys and its memory by prefix; CLIENTS its busiest clients; EVENTS [count] its recent events; NODES lists the cluster's \
             nodes; LEADERS tells which node leads each group, and why; \
             PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
             id calls that off; CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \

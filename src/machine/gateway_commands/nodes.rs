@@ -118,6 +118,10 @@ subcommands! {
         arity: -3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
+    "quorate|bigkeys" {
+        arity: 2, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
+    }
     "quorate|call" {
         arity: -6, flags: [], acl: [Fast, Connection], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[Unlimited], docs: AS_REDIS,
@@ -126,9 +130,18 @@ subcommands! {
         arity: 3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
+    "quorate|clients" {
+        arity: 2, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
+    }
     "quorate|digest" {
         arity: 2, flags: [], acl: [Slow, Dangerous], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
+    }
+    // Without a right to `CONFIG GET` and `ACL USERS`, as on a node that is cut off, it tells nothing about settings and users.
+    "quorate|events" {
+        arity: -2, flags: [], acl: [Slow, Dangerous], keys: &[],
+        effect: Ordinary, cut_off: Answers, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|halted" {
         arity: 2, flags: [], acl: [Slow, Dangerous], keys: &[],

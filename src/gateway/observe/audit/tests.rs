@@ -16,6 +16,7 @@ fn all_of_the_admin_category_is_logged_unless_it_is_known_to_change_nothing() {
     // Without arguments these only read, concern their own connection, or are always refused.
     let quiet = "acl|dryrun acl|getuser acl|list acl|log acl|users bgrewriteaof client|list client|no-evict cluster config|get \
         feed|list lastsave latency|doctor latency|graph latency|histogram latency|history latency|latest module quorate|hotkeys \
+        quorate|bigkeys quorate|clients \
         quorate|replicas quorate|settings quorate|shards quorate|slowlog quorate|upgrade replconf role sentinel slowlog|get slowlog|len";
     let others = "flushall flushdb swapdb function function|delete function|flush function|kill function|load function|restore \
         script|flush script|kill";

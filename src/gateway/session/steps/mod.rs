@@ -183,7 +183,7 @@ impl Session {
         messages: &mut VecDeque<Vec<Bytes>>,
     ) -> io::Result<Option<Vec<Bytes>>> {
         while !self.client.has_to_end() {
-            if messages.is_empty() && steps.input.take(messages).is_some() {
+            if messages.is_empty() && steps.input.take_for(&self.client, messages).is_some() {
                 return Ok(Some(Vec::new()));
             }
             if let Some(message) = messages.pop_front() {
