@@ -153,6 +153,19 @@ enum Command {
     /// docs/runbook.md has all steps. Exit code when listing: 0 if no replica is halted, 3 if one is, 1 if no node answers. For `skip` and
     /// `retry`: 1 if it is refused or unfinished.
     Halted(map::halted::HaltedOptions),
+    /// Show the largest keys, and memory by key prefix.
+    ///
+    /// The nodes count the keys that the user may read, in the background. Exit code: 0 if all shards are counted, 3 if some are missing, 1
+    /// if no node answers or the command is refused.
+    Keys(map::ListOptions),
+    /// Show the busiest clients of all nodes, measured over a second.
+    ///
+    /// Exit code: 0 if all nodes answer, 3 if some are missing, 1 if none answers or the command is refused.
+    Clients(map::ListOptions),
+    /// List the cluster's recent events: starts, lost nodes, new leaders, moves, changed settings and users, backups and warnings.
+    ///
+    /// Exit code: 0 if all nodes answer, 3 if some are missing, 1 if none answers or the command is refused.
+    Events(map::activity::EventsOptions),
     /// Show which releases the nodes run, or finalize a rolling upgrade.
     ///
     /// Exit code: 0 if there is nothing to do, 3 if all nodes run the new release and --finalize is next, 4 if the upgrade is blocked; 1 if
@@ -289,6 +302,9 @@ pub fn main() -> ExitCode {
         Command::Replicas(options) => map::replicas::run(&options),
         Command::Shards(options) => map::shards::run(&options),
         Command::Halted(options) => map::halted::run(&options),
+        Command::Keys(options) => map::activity::keys(&options),
+        Command::Clients(options) => map::activity::clients(&options),
+        Command::Events(options) => map::activity::events(&options),
         Command::Txn(options) => txn::run(&options),
         Command::Feed(options) => feed::run(&options),
         Command::Relay(options) => relay::run(&options),

@@ -193,7 +193,12 @@ fn is_a_tools(row: &Value) -> bool {
     let [name, sub] = [0, 1].map(|at| cell(&row["command"][at]));
     matches!(
         (name.as_str(), sub.as_str()),
-        ("HELLO" | "AUTH", _) | ("TXN", "LIST") | ("QUORATE", "STATUS" | "PLAN" | "HOTKEYS" | "SLOWLOG")
+        ("HELLO" | "AUTH", _)
+            | ("TXN", "LIST")
+            | (
+                "QUORATE",
+                "STATUS" | "PLAN" | "HOTKEYS" | "SLOWLOG" | "BIGKEYS" | "CLIENTS" | "EVENTS"
+            )
     )
 }
 

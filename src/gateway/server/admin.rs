@@ -5,6 +5,7 @@
 //! `QUORATE STATUS`, `NODES`, `PLAN` and `SHARDS`, and `INFO` for `/metrics`. Clients name their user by HTTP's basic authentication, or
 //! show a certificate with its name.
 
+mod activity;
 mod console;
 mod probes;
 
@@ -125,6 +126,7 @@ async fn guard(
         if is_console {
             let may = |words: &[Bytes]| doors.check(users, &mut login, words).is_ok();
             request.extensions_mut().insert(console::Sight::of(may));
+            request.extensions_mut().insert(login.clone());
         }
         doors.check(users, &mut login, &words)
     });
@@ -233,6 +235,7 @@ pub(crate) async fn serve(listener: Listener, address: SocketAddr, starting: Sta
         .route("/shards", get(shards_list))
         .route("/metrics", get(metrics_page))
         .merge(console::routes())
+        .merge(activity::routes())
         .layer(from_fn_with_state(admin.clone(), guard))
         .with_state(admin);
     let routes = routes.into_make_service_with_connect_info::<Visitor>();

@@ -29,6 +29,7 @@ const STYLE: &str = include_str!("console/style.css");
 const SCRIPT: &str = concat!(
     include_str!("console/elements.js"),
     include_str!("console/charts.js"),
+    include_str!("console/activity.js"),
     include_str!("console/script.js")
 );
 /// The page has texts of clients in it. So it runs only its own script, loads nothing from elsewhere, and can't be put into a frame.
