@@ -44,6 +44,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("cluster/serving/profiles.rs", "NAME_BYTES_MAX"),
     ("gateway/session/login.rs", "STRANGERS_BYTES_MAX"),
     ("gateway/session/replica.rs", "HOST_BYTES_MAX"),
+    ("host/tls/verification/chain.rs", "LENGTH_MAX"),
     ("raft/links/affiliation.rs", "NODES_MAX"),
     ("raft/links/greeting.rs", "HELLO_BYTES_MAX"),
     ("raft/links/network.rs", "HEADER_BYTES_MAX"),

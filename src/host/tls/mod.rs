@@ -5,7 +5,7 @@
 //!                                                     └▶ connector: for the connections that a program makes
 //! ```
 //!
-//! `authority` makes certificates.
+//! `authority` makes certificates, and `verification` checks those of PostgreSQL and of buckets.
 
 #[cfg(feature = "server")]
 mod accepting;
@@ -23,6 +23,8 @@ mod nodes;
 #[cfg(feature = "server")]
 mod renewed;
 mod stream;
+#[cfg(feature = "server")]
+pub mod verification;
 
 use std::sync::Arc;
 

@@ -1,16 +1,14 @@
 //! TLS with libpq's modes, most of which check less than the connector for nodes does.
 
-mod chain;
+mod binding;
 mod files;
-mod names;
-mod revocation;
-mod verifier;
 
 use std::io;
 use std::sync::Arc;
 
 use postgres_protocol::message::frontend;
 use quorate_host::Duplex;
+use quorate_host::tls::verification::{Flaw, Name, Verifier};
 use rustls::pki_types::ServerName;
 use rustls::version::{TLS12, TLS13};
 use rustls::{AlertDescription, CertificateError, ClientConfig, SupportedProtocolVersion};
@@ -18,9 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use self::chain::Flaw;
 use self::files::{Files, Identity};
-use self::verifier::Verifier;
 use super::connection::broken;
 use super::login::Failure;
 use super::parameters::Parameters;
@@ -185,7 +181,7 @@ impl Tls {
         let channel = Channel {
             end_point: session
                 .peer_certificates()
-                .and_then(|chain| verifier::end_point(chain.first()?)),
+                .and_then(|chain| binding::end_point(chain.first()?)),
             has_sent_certificate: identity.was_sent(),
         };
         Ok((Box::new(stream), Some(channel)))
@@ -201,7 +197,10 @@ impl Tls {
         });
         let verifier = Verifier {
             trust,
-            name: (self.mode == SslMode::VerifyFull).then(|| host.name.clone()),
+            name: match self.mode {
+                SslMode::VerifyFull => Name::Libpq(host.name.clone()),
+                _ => Name::Any,
+            },
             algorithms: provider.signature_verification_algorithms,
         };
         let mut config = ClientConfig::builder_with_provider(Arc::new(provider))
@@ -226,10 +225,13 @@ fn handshake_failure(address: &str, error: &io::Error) -> Failure {
     let refused = |why: &str| Error::Refused(format!("TLS with PostgreSQL at {address} failed: {why}"));
     match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(rustls::Error::InvalidCertificate(CertificateError::Other(other))) => {
-            match other.0.downcast_ref() {
-                Some(flaw @ Flaw::Invalid(_)) => Failure::Rejected(refused(&flaw.to_string())),
-                _ => refused(&other.to_string()).into(),
-            }
+            let advice = match other.0.downcast_ref() {
+                Some(Flaw::Untrusted) => ". Check sslrootcert or ~/.postgresql/root.crt",
+                Some(Flaw::NotFor(_)) => ". Connect by a name that it has, if need be with hostaddr",
+                Some(Flaw::Invalid(_)) => "",
+                Some(Flaw::Unsupported(_)) | None => return refused(&other.to_string()).into(),
+            };
+            Failure::Rejected(refused(&format!("{other}{advice}")))
         }
         Some(rustls::Error::AlertReceived(
             BadCertificate | CertificateExpired | CertificateRevoked | UnknownCA,

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use quorate_host::tls::verification::{self, Trust};
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::CryptoProvider;
@@ -17,7 +18,6 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::sign::CertifiedKey;
 
 use super::SslMode;
-use super::chain::{self, Trust};
 use crate::error::{Error, Result};
 use crate::postgres::parameters::Parameters;
 
@@ -135,8 +135,8 @@ impl Files {
             .map_err(|e| unusable(&key_file, e))?;
         let mut certificates: Vec<CertificateDer<'static>> = pem(&file, "certificate")?;
         // rustls would compare them, too, but refuses certificates of X.509 version 1 there.
-        let own =
-            chain::parse(&certificates[0]).map_err(|_| unusable(&file, "the certificate is malformed"))?;
+        let own = verification::parse(&certificates[0])
+            .map_err(|_| unusable(&file, "the certificate is malformed"))?;
         if key
             .public_key()
             .is_some_and(|public| public.as_ref() != own.public_key().raw)

@@ -1,4 +1,4 @@
-//! Matches a host against a certificate by libpq's rules, which unlike webpki's also accept the common name.
+//! Matches a host against a certificate by the rules of libpq or of curl, which unlike webpki's also accept the common name.
 
 use std::net::IpAddr;
 
@@ -8,16 +8,32 @@ use x509_parser::x509::AttributeTypeAndValue;
 
 use super::chain::{Flaw, constrains_names};
 
+/// The host that a certificate must name.
+#[derive(Debug)]
+pub enum Name {
+    Any,
+    /// This one, by libpq's rules: the common name counts if no alternative name is of the host's kind.
+    Libpq(String),
+    /// That of the connection, by curl's rules: the common name counts only without alternative names, and no pattern matches an address.
+    Https,
+}
+
 pub(super) fn check(
-    host: &str,
+    name: &Name,
+    connected: &str,
     server: &X509Certificate<'_>,
     issuers: &[X509Certificate<'_>],
 ) -> Result<(), Flaw> {
+    let (host, is_https) = match name {
+        Name::Any => return Ok(()),
+        Name::Libpq(host) => (host.as_str(), false),
+        Name::Https => (connected, true),
+    };
     let ip = host.parse().ok().map(|ip| match ip {
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     });
-    // The common name counts only if no alternative name is of the host's kind.
+    let is_address = is_https && ip.is_some();
     let mut has_kind = false;
     for name in server
         .subject_alternative_name()?
@@ -25,23 +41,22 @@ pub(super) fn check(
         .flat_map(|names| &names.value.general_names)
     {
         match name {
-            GeneralName::DNSName(pattern) if matches(pattern, host) => return Ok(()),
+            GeneralName::DNSName(pattern) if !is_address && matches(pattern, host) => return Ok(()),
             GeneralName::IPAddress(bytes) if ip.as_deref() == Some(bytes) => return Ok(()),
-            GeneralName::DNSName(_) => has_kind |= ip.is_none(),
-            GeneralName::IPAddress(_) => has_kind |= ip.is_some(),
+            GeneralName::DNSName(_) => has_kind |= is_https || ip.is_none(),
+            GeneralName::IPAddress(_) => has_kind |= is_https || ip.is_some(),
             GeneralName::Invalid(..) => has_kind = true,
             _ => {}
         }
     }
     let common = server.subject().iter_common_name().next().filter(|_| !has_kind);
     match common.map(AttributeTypeAndValue::as_str).transpose()? {
+        Some(name) if is_address && name != host => Err(Flaw::NotFor(host.into())),
         Some(name) if matches(name, host) && issuers.iter().any(constrains_names) => Err(Flaw::Unsupported(
             "under a CA with name constraints, it must have the host in subjectAltName".into(),
         )),
         Some(name) if matches(name, host) => Ok(()),
-        _ => Err(Flaw::Invalid(format!(
-            "is not for {host}. Connect by a name that it has, if need be with hostaddr"
-        ))),
+        _ => Err(Flaw::NotFor(host.into())),
     }
 }
 

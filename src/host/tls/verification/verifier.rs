@@ -2,82 +2,29 @@
 
 use std::sync::Arc;
 
-use ring::digest::{SHA256, SHA384, SHA512, digest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
 use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::{CertificateError, DigitallySignedStruct, OtherError, SignatureScheme};
 use webpki::RawPublicKeyEntity;
-use x509_parser::oid_registry as oids;
 use x509_parser::public_key::PublicKey;
-use x509_parser::signature_algorithm::RsaSsaPssParams;
 
 use super::chain::{Flaw, Trust, parse};
-use super::{names, revocation};
+use super::names::{self, Name};
+use super::revocation;
 
 #[derive(Debug)]
-pub(super) struct Verifier {
+pub struct Verifier {
     /// `None`: any certificate is accepted.
-    pub(super) trust: Option<Trust>,
-    /// The host that the certificate must name.
-    pub(super) name: Option<String>,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
+    pub trust: Option<Trust>,
+    pub name: Name,
+    pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl From<Flaw> for rustls::Error {
     fn from(flaw: Flaw) -> rustls::Error {
         CertificateError::Other(OtherError(Arc::new(flaw))).into()
     }
-}
-
-/// The value for `tls-server-end-point` of RFC 5929: a hash of the certificate, by the function of its signature but at least SHA-256.
-pub(super) fn end_point(der: &CertificateDer<'_>) -> Option<Vec<u8>> {
-    let certificate = parse(der).ok()?;
-    let signature = &certificate.signature_algorithm;
-    let name = if signature.algorithm == oids::OID_PKCS1_RSASSAPSS {
-        RsaSsaPssParams::try_from(signature.parameters.as_ref()?)
-            .ok()?
-            .hash_algorithm_oid()
-            .to_owned()
-    } else {
-        signature.algorithm.to_owned()
-    };
-    let functions = [
-        (
-            &SHA256,
-            [
-                oids::OID_PKCS1_MD5WITHRSAENC,
-                oids::OID_PKCS1_SHA1WITHRSA,
-                oids::OID_HASH_SHA1,
-            ],
-        ),
-        (
-            &SHA256,
-            [
-                oids::OID_PKCS1_SHA256WITHRSA,
-                oids::OID_SIG_ECDSA_WITH_SHA256,
-                oids::OID_NIST_HASH_SHA256,
-            ],
-        ),
-        (
-            &SHA384,
-            [
-                oids::OID_PKCS1_SHA384WITHRSA,
-                oids::OID_SIG_ECDSA_WITH_SHA384,
-                oids::OID_NIST_HASH_SHA384,
-            ],
-        ),
-        (
-            &SHA512,
-            [
-                oids::OID_PKCS1_SHA512WITHRSA,
-                oids::OID_SIG_ECDSA_WITH_SHA512,
-                oids::OID_NIST_HASH_SHA512,
-            ],
-        ),
-    ];
-    let (function, _) = functions.iter().find(|(_, names)| names.contains(&name))?;
-    Some(digest(function, der).as_ref().to_vec())
 }
 
 /// The key that must have signed the handshake. It is taken out of the certificate here, since rustls reads only those of version 3.
@@ -96,7 +43,7 @@ impl ServerCertVerifier for Verifier {
         &self,
         certificate: &CertificateDer<'_>,
         sent: &[CertificateDer<'_>],
-        _name: &ServerName<'_>,
+        connected: &ServerName<'_>,
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
@@ -105,9 +52,7 @@ impl ServerCertVerifier for Verifier {
             if let Some(lists) = &trust.lists {
                 revocation::check(&chain, lists, now)?;
             }
-            if let Some(name) = &self.name {
-                names::check(name, &chain[0], &chain[1..])?;
-            }
+            names::check(&self.name, &connected.to_str(), &chain[0], &chain[1..])?;
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -162,8 +107,7 @@ mod tests {
     /// Channel binding relies on this, also where no CA is trusted.
     #[tokio::test]
     async fn a_server_must_have_the_key_of_its_certificate() {
-        #[expect(deprecated, reason = "the provider that quorate-host uses")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = crate::tls::provider();
         let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["db".into()]).unwrap());
         for version in rustls::ALL_VERSIONS {
             for (signer, is_right) in [(&own, true), (&other, false)] {
@@ -179,7 +123,7 @@ mod tests {
                     .with_cert_resolver(Arc::new(SingleCertAndKey::from(key)));
                 let verifier = Verifier {
                     trust: None,
-                    name: None,
+                    name: Name::Any,
                     algorithms: provider.signature_verification_algorithms,
                 };
                 let client = ClientConfig::builder_with_provider(provider.clone())

@@ -18,11 +18,15 @@ const LENGTH_MAX: usize = 8;
 
 /// What is wrong with the server's certificate.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Flaw {
-    /// libpq refuses it, too.
+pub enum Flaw {
+    #[error("the server's certificate has no chain of unexpired certificates to a trusted CA")]
+    Untrusted,
+    #[error("the server's certificate is not for {0}")]
+    NotFor(String),
+    /// OpenSSL refuses it, too, for another reason.
     #[error("the server's certificate {0}")]
     Invalid(String),
-    /// libpq might accept it.
+    /// OpenSSL might accept it.
     #[error("the server's certificate cannot be checked: {0}")]
     Unsupported(String),
 }
@@ -36,18 +40,11 @@ impl From<X509Error> for Flaw {
 impl From<webpki::Error> for Flaw {
     fn from(error: webpki::Error) -> Flaw {
         match error {
-            webpki::Error::UnknownIssuer => unknown_issuer(),
+            webpki::Error::UnknownIssuer => Flaw::Untrusted,
             webpki::Error::CertExpired { .. } | webpki::Error::CertNotValidYet { .. } => out_of_date(),
             _ => Flaw::Unsupported(error.to_string()),
         }
     }
-}
-
-fn unknown_issuer() -> Flaw {
-    Flaw::Invalid(
-        "has no chain of unexpired certificates to a trusted CA. Check sslrootcert or ~/.postgresql/root.crt"
-            .into(),
-    )
 }
 
 fn out_of_date() -> Flaw {
@@ -55,13 +52,13 @@ fn out_of_date() -> Flaw {
 }
 
 #[derive(Debug)]
-pub(super) struct Trust {
-    pub(super) certificates: Vec<CertificateDer<'static>>,
+pub struct Trust {
+    pub certificates: Vec<CertificateDer<'static>>,
     /// `None`: revocation isn't checked.
-    pub(super) lists: Option<Vec<CertificateRevocationListDer<'static>>>,
+    pub lists: Option<Vec<CertificateRevocationListDer<'static>>>,
 }
 
-pub(super) fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Flaw> {
+pub fn parse(der: &[u8]) -> Result<X509Certificate<'_>, Flaw> {
     Ok(x509_parser::parse_x509_certificate(der)
         .map_err(X509Error::from)?
         .1)
@@ -89,7 +86,7 @@ impl Trust {
     }
 
     /// The intermediate CAs above a client's certificate, which OpenSSL also sends along.
-    pub(super) fn issuers_of(&self, certificate: &X509Certificate<'_>) -> Vec<CertificateDer<'static>> {
+    pub fn issuers_of(&self, certificate: &X509Certificate<'_>) -> Vec<CertificateDer<'static>> {
         let known = self.parsed();
         let above = |below: &X509Certificate<'_>| {
             known
@@ -177,9 +174,7 @@ fn by_webpki<'a>(
         .iter()
         .position(|root| root == path.anchor())
         .map(|at| anchors[at]);
-    let issuers = between
-        .chain([top])
-        .map(|ca| ca.cloned().ok_or_else(unknown_issuer));
+    let issuers = between.chain([top]).map(|ca| ca.cloned().ok_or(Flaw::Untrusted));
     [Ok(server)].into_iter().chain(issuers).collect()
 }
 
@@ -196,7 +191,7 @@ fn by_signatures<'a>(
         if [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&last.signature_algorithm.algorithm) {
             return Err(Flaw::Unsupported("its chain has a signature with SHA-1".into()));
         }
-        let mut issuer = Err(unknown_issuer());
+        let mut issuer = Err(Flaw::Untrusted);
         for ca in anchors
             .iter()
             .chain(others)
