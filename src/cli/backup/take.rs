@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,6 +25,8 @@ use crate::cli::nodes::{NodeOptions, Nodes};
 
 /// Time for the cluster to find a moment at which no transaction is open.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the nodes hear that their copies are still needed.
+const KEEP_EVERY: Duration = Duration::from_secs(60);
 /// Pieces of a shard, of about 256 KiB, that may wait for its writer.
 const WAITING_PIECES: usize = 8;
 
@@ -39,6 +42,14 @@ struct Begun {
     #[serde(default)]
     feeds: Vec<FeedPosition>,
     shards: Vec<Copied>,
+}
+
+impl Begun {
+    /// A command about all copies.
+    fn command<'a>(&'a self, word: &'a str) -> Vec<&'a str> {
+        let names = self.shards.iter().map(|copied| copied.copy.as_str());
+        ["QUORATE", "BACKUP", word].into_iter().chain(names).collect()
+    }
 }
 
 /// A shard that was copied.
@@ -83,16 +94,17 @@ pub async fn take<'a>(
     let fetched = match shelf.begin(&begun.cluster, begun.time) {
         Ok(Some(unfinished)) => {
             let folder = unfinished.place();
-            let files = fetch(&begun.shards, nodes, addresses.as_slice(), &places, &folder, bar).await;
+            let files = tokio::select! {
+                files = fetch(&begun.shards, nodes, addresses.as_slice(), &places, &folder, bar) => files,
+                never = keep_copies(&client, &begun) => match never {},
+            };
             files.map(|files| Some((unfinished, files)))
         }
         Ok(None) => Ok(None),
         Err(e) => Err(format!("{}: {e}", shelf.place())),
     };
-    let names = begun.shards.iter().map(|copied| copied.copy.as_str());
-    let end: Vec<&str> = ["QUORATE", "BACKUP", "END"].into_iter().chain(names).collect();
     // Without it, the nodes free the copies after some minutes.
-    drop(client.command(&end, false).await);
+    drop(client.command(&begun.command("END"), false).await);
     let Some((unfinished, files)) = fetched? else {
         return Ok(None);
     };
@@ -113,6 +125,15 @@ pub async fn take<'a>(
         feeds: begun.feeds,
     };
     Ok(Some((unfinished, manifest)))
+}
+
+/// A node drops copies of which nothing is read for five minutes, and one part of a slow upload may take longer.
+async fn keep_copies(client: &Client, begun: &Begun) -> Infallible {
+    loop {
+        tokio::time::sleep(KEEP_EVERY).await;
+        // Nodes of release 0.3 don't know the command. If a copy is lost, fetching it fails and says so.
+        drop(client.command(&begun.command("KEEP"), false).await);
+    }
 }
 
 /// Tells the cluster that a backup is complete, so that it can report the backup's age.
@@ -177,8 +198,8 @@ async fn places(nodes: &Nodes, addresses: &[String]) -> BTreeMap<u64, String> {
     join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Fetches the shards of each node one after another, and those of different nodes at the same time. They are checked meanwhile: a node
-/// drops copies of which nothing is read for some minutes, and a slow disk may need longer for a large file.
+/// Fetches the shards of each node one after another, and those of different nodes at the same time. They are checked meanwhile, so that
+/// the nodes needn't keep their copies for that time.
 async fn fetch(
     shards: &[Copied],
     nodes: &Nodes,

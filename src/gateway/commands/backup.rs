@@ -24,12 +24,18 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             let noted = node.cluster_settings().note_backup(time).await;
             noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
-        [word, names @ ..] if word.eq_ignore_ascii_case(b"end") => {
+        [word, names @ ..] if word.eq_ignore_ascii_case(b"end") || word.eq_ignore_ascii_case(b"keep") => {
             let copied: Option<Vec<CopiedShard>> = names.iter().map(|name| named(name)).collect();
             let Some(copied) = copied else {
-                return Reply::err("ERR BACKUP END needs the names of copies, from BACKUP BEGIN");
+                return Reply::err(
+                    "ERR BACKUP END and BACKUP KEEP need the names of copies, from BACKUP BEGIN",
+                );
             };
-            node.copier().drop_copies(&copied).await;
+            if word.eq_ignore_ascii_case(b"keep") {
+                node.copier().touch_copies(&copied).await;
+            } else {
+                node.copier().drop_copies(&copied).await;
+            }
             Reply::ok()
         }
         [word, version] if word.eq_ignore_ascii_case(b"raise") => {
@@ -51,7 +57,7 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
         _ => Reply::err(
-            "ERR try QUORATE BACKUP BEGIN, END name …, DONE time, RAISE version or REPLACES id YES|NO",
+            "ERR try QUORATE BACKUP BEGIN, KEEP name …, END name …, DONE time, RAISE version or REPLACES id YES|NO",
         ),
     }
 }

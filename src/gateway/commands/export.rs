@@ -13,6 +13,7 @@ use futures::future::join_all;
 use tokio::sync::mpsc::Sender;
 use tokio::time::Instant;
 
+use crate::connections::output::STALL;
 use quorate_base::Result;
 use quorate_base::database::{name_of as name_of_key, split};
 use quorate_cluster::{ClusterCopy, CopiedShard, Node};
@@ -22,6 +23,8 @@ use quorate_machine::{Libraries, PartStart};
 
 /// How often the nodes hear that copies are needed which come later in the file.
 const TOUCH: Duration = Duration::from_secs(60);
+/// How long a backup may leave its connection unread. It does so while it uploads a part, which takes minutes on a slow line.
+const BACKUP_STALL: Duration = Duration::from_secs(60 * 60);
 
 /// What a file has. `REPLCONF` can choose less than everything.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -160,6 +163,15 @@ impl Export {
             }
         }
         send(file.end(), &to).await
+    }
+
+    /// For how long the client may read nothing.
+    pub(crate) fn stall(&self) -> Duration {
+        if self.is_owner || self.copied.is_empty() {
+            STALL
+        } else {
+            BACKUP_STALL
+        }
     }
 
     /// Frees the copies, unless they belong to a backup.

@@ -237,7 +237,7 @@ impl Output {
     /// Those of the socket, or the client has stalled.
     pub(crate) async fn make_room(&mut self, stream: &mut Stream) -> io::Result<()> {
         while !self.fits() {
-            self.send_for(CHECK_INTERVAL, stream).await?;
+            self.send_for(CHECK_INTERVAL, STALL, stream).await?;
         }
         Ok(())
     }
@@ -265,16 +265,21 @@ impl Output {
     /// # Errors
     /// As for [`Output::make_room`].
     pub(crate) async fn send_all(&mut self, stream: &mut Stream) -> io::Result<()> {
+        self.send_patiently(STALL, stream).await
+    }
+
+    /// As [`Output::send_all`], for a client that may read nothing for the time `stall`.
+    pub(crate) async fn send_patiently(&mut self, stall: Duration, stream: &mut Stream) -> io::Result<()> {
         while !(self.waiting.is_empty() && self.fresh.is_empty()) {
-            self.send_for(CHECK_INTERVAL, stream).await?;
+            self.send_for(CHECK_INTERVAL, stall, stream).await?;
         }
         Ok(())
     }
 
-    async fn send_for(&mut self, time: Duration, stream: &mut Stream) -> io::Result<()> {
+    async fn send_for(&mut self, time: Duration, stall: Duration, stream: &mut Stream) -> io::Result<()> {
         match timeout(time, poll_fn(|cx| self.poll_send(stream, cx))).await {
             Ok(sent) => sent,
-            Err(_) if self.taken.elapsed() > STALL => Err(self.stalled()),
+            Err(_) if self.taken.elapsed() > stall => Err(self.stalled(stall)),
             Err(_) => Ok(()),
         }
     }
@@ -308,7 +313,7 @@ impl Output {
             }
             // Other clients may need the memory that this one's replies take.
             if !self.fits() && self.taken.elapsed() > STALL {
-                return Err(self.stalled());
+                return Err(self.stalled(STALL));
             }
         }
         match buffer {
@@ -320,8 +325,8 @@ impl Output {
         }
     }
 
-    fn stalled(&self) -> io::Error {
-        let (held, stall) = (self.held, STALL.as_secs());
+    fn stalled(&self, stall: Duration) -> io::Error {
+        let (held, stall) = (self.held, stall.as_secs());
         let (one, all) = (self.most(), self.all.all_max);
         tracing::warn!(
             client = self.client.address(),

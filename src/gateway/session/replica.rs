@@ -29,7 +29,7 @@ use crate::commands::export::{Content, Export, named};
 use crate::commands::sentinel::masters::host_of;
 use crate::connections::clients::Client;
 use crate::connections::following::Following;
-use crate::connections::output::{Exchanged, Output};
+use crate::connections::output::{Exchanged, Output, STALL};
 use crate::shared::Shared;
 use quorate_base::limits::INLINE_BYTES_MAX;
 use quorate_base::resp::RequestReader;
@@ -316,14 +316,14 @@ impl Link<'_> {
     /// Sends the file. Returns false if the connection was killed meanwhile.
     async fn send(&mut self, export: &Export, stream: &mut Stream) -> io::Result<bool> {
         let (client, node, id) = (self.client, self.node, self.id);
-        let mark = random_mark();
+        let (mark, stall) = (random_mark(), export.stall());
         let (to, mut parts) = mpsc::channel(PARTS_AHEAD);
         let writing = Box::pin(export.write(node, to));
         let sending = async {
-            self.pass_on(format!("$EOF:{mark}\r\n").as_bytes(), stream)
+            self.pass_on(format!("$EOF:{mark}\r\n").as_bytes(), stall, stream)
                 .await?;
             while let Some(part) = parts.recv().await {
-                self.pass_on(&part, stream).await?;
+                self.pass_on(&part, stall, stream).await?;
             }
             Ok::<(), io::Error>(())
         };
@@ -341,17 +341,17 @@ impl Link<'_> {
             tracing::warn!(client = id, "SYNC: not all data was sent: {why}");
             return Err(why);
         }
-        self.pass_on(mark.as_bytes(), stream).await?;
+        self.pass_on(mark.as_bytes(), stall, stream).await?;
         Ok(true)
     }
 
     /// Returns once the socket has taken all bytes, so that they don't pile up here.
-    async fn pass_on(&mut self, bytes: &[u8], stream: &mut Stream) -> io::Result<()> {
+    async fn pass_on(&mut self, bytes: &[u8], stall: Duration, stream: &mut Stream) -> io::Result<()> {
         for piece in bytes.chunks(PIECE_BYTES) {
             self.shared.stats.bytes_out.add(piece.len());
             self.out.fresh.extend_from_slice(piece);
             self.out.write(stream).await?;
-            self.out.send_all(stream).await?;
+            self.out.send_patiently(stall, stream).await?;
         }
         Ok(())
     }
@@ -405,7 +405,7 @@ impl Link<'_> {
             drop(next);
             let bytes = bytes
                 .inspect_err(|why| tracing::warn!(client = id, "a replica has to connect again: {why}"))?;
-            self.pass_on(&bytes, stream).await?;
+            self.pass_on(&bytes, STALL, stream).await?;
             if let Some(backlog) = &mut backlog {
                 backlog.offset += bytes.len() as u64;
             }

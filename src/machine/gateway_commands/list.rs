@@ -405,8 +405,9 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
             changes how many there are, SHARDS SET AUTO leaves that to the cluster, \
             SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists \
             what CONFIG SET has stored, SETTINGS RESET name … lets the config files count again; UPGRADE shows the nodes' releases, \
-            UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP END frees \
-            copies, BACKUP DONE time records a complete backup, BACKUP RAISE version gives later writes higher versions, \
+            UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP KEEP says \
+            that copies are still needed, BACKUP END frees copies, BACKUP DONE time records a complete backup, \
+            BACKUP RAISE version gives later writes higher versions, \
             BACKUP REPLACES id YES|NO says whether clients of another cluster may go on here; HALTED lists the \
             replicas that don't start because a log entry keeps ending their nodes, SKIP group index skips that entry on all replicas, \
             RETRY group index applies it again." {
