@@ -206,7 +206,8 @@ enum Command {
     /// Take a consistent backup of all data and users, build one for an earlier point in time, or verify one.
     ///
     /// The cluster stays online. `quorate backup /var/backups/quorate --keep 7` suits a nightly job: older backups are deleted only when
-    /// the new one is complete and on disk. Exit code: 1 if the backup failed, 2 if the directory can't be used or the arguments are wrong.
+    /// the new one is complete and on disk. Exit code: 1 if the backup failed, 2 if the directory can't be used or the arguments are wrong,
+    /// 3 if the backup is complete but older ones can't be deleted.
     Backup(backup::BackupOptions),
     /// Restore a backup into a new cluster with any number of nodes and shards.
     ///

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::manifest;
+use crate::cli::out;
 
 const LOCK: &str = ".lock";
 const UNFINISHED: &str = ".unfinished-";
@@ -36,17 +37,30 @@ impl Directory {
             }
             Err(TryLockError::Error(e)) => return Err(e),
         }
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
-                fs::remove_dir_all(entry.path())?;
-            }
-        }
-        Ok(Directory {
+        let directory = Directory {
             folder: folder.to_owned(),
             spool: None,
             _lock: lock,
-        })
+        };
+        // What can't be deleted must not prevent a new backup.
+        if let Err(e) = directory.sweep() {
+            out::error(format_args!("warning: cannot delete {e}"));
+        }
+        Ok(directory)
+    }
+
+    /// Deletes what is left of interrupted backups, and of old ones whose deletion has failed. Returns the first error.
+    pub fn sweep(&self) -> io::Result<()> {
+        let mut outcome = Ok(());
+        for entry in fs::read_dir(&self.folder)? {
+            let entry = entry?;
+            if entry.file_name().to_string_lossy().starts_with(UNFINISHED) {
+                let named =
+                    |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", entry.path().display()));
+                outcome = outcome.and(fs::remove_dir_all(entry.path()).map_err(named));
+            }
+        }
+        outcome
     }
 
     /// A temporary directory for one backup.

@@ -56,7 +56,8 @@ const MOMENTS_MAX: usize = 5;
 pub struct BackupOptions {
     /// Directory or s3://BUCKET/PREFIX in which to create the backup, or - for a tar archive on standard output.
     ///
-    /// A bucket needs the variables `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, and `AWS_REGION` or `AWS_ENDPOINT_URL`.
+    /// A bucket needs `AWS_REGION` or `AWS_ENDPOINT_URL`, and credentials: `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or
+    /// `AWS_WEB_IDENTITY_TOKEN_FILE` and `AWS_ROLE_ARN`.
     #[arg(value_name = "DEST", required = true)]
     to: Option<PathBuf>,
     /// After a successful backup, delete older ones of this cluster in DEST, except for the newest N.
@@ -89,7 +90,8 @@ enum What {
     Replay(replay::ReplayOptions),
 }
 
-/// Exit code 1 if the backup failed, 2 if the directory can't be used. Older backups are still there then.
+/// Exit code 1 if the backup failed, 2 if the directory can't be used. Older backups are still there then. 3 if it is
+/// complete but `--keep` has failed, for which a repetition is no cure.
 pub fn run(options: &BackupOptions) -> ExitCode {
     let to = match (&options.what, &options.to) {
         (Some(What::Verify { from }), _) => return verify::run(from),
@@ -130,7 +132,7 @@ pub fn run(options: &BackupOptions) -> ExitCode {
         }
     });
     match taken {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(why) => {
             out::error(why);
             ExitCode::FAILURE
@@ -160,7 +162,7 @@ async fn fetch<'a>(
     ))
 }
 
-async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<(), String> {
+async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Result<ExitCode, String> {
     let (unfinished, manifest) = fetch(options, nodes, shelf).await?;
     let kept = unfinished
         .finish(&manifest)
@@ -180,7 +182,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         });
         sent.await.map_err(|e| format!("cannot write the archive: {e}"))?;
         record().await;
-        return Ok(());
+        return Ok(ExitCode::SUCCESS);
     }
     // The backup is complete, even if this line can't be printed.
     let _ = out::print(&format!(
@@ -189,11 +191,15 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         FeedPosition::lines(&manifest.feeds)
     ));
     record().await;
-    if let Some(count) = options.keep {
-        let deleted = shelf.keep(count as usize, &manifest);
-        deleted.map_err(|e| format!("the backup is complete, but older ones can't be deleted: {e}"))?;
+    if let Some(count) = options.keep
+        && let Err(e) = shelf.keep(count as usize, &manifest)
+    {
+        out::error(format_args!(
+            "the backup is complete, but older ones can't be deleted: {e}. Until that is possible, --keep leaves all newer ones, too"
+        ));
+        return Ok(ExitCode::from(3));
     }
-    Ok(())
+    Ok(ExitCode::SUCCESS)
 }
 
 /// A progress bar of unknown length.

@@ -58,27 +58,42 @@ impl Shelf {
 
     /// Deletes complete backups of the new one's cluster, until `count` are left. If those of other clusters counted, a job that goes on
     /// with a new, empty cluster would soon have deleted all that is left of the old one.
+    ///
+    /// The oldest goes first, and the first failure ends it. A job that fails may be repeated, and each repetition adds a backup: if newer
+    /// ones were deleted in spite of the failure, minutes of history would replace days.
     pub fn keep(&self, count: usize, new: &Manifest) -> io::Result<()> {
+        if let Shelf::Directory(directory) = self {
+            directory.sweep()?;
+        }
+        for (name, is_complete) in self.expired(count, new)?.iter().rev() {
+            let deleted = match self {
+                Shelf::Directory(directory) if *is_complete => directory.delete(name),
+                Shelf::Directory(_) => Ok(()),
+                Shelf::Bucket(prefix) if *is_complete => bucket::delete(&prefix.join(name), &new.cluster),
+                Shelf::Bucket(prefix) => bucket::sweep(&prefix.join(name), &new.cluster),
+            };
+            deleted.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", self.place().join(name))))?;
+        }
+        Ok(())
+    }
+
+    /// The backups beyond `count` and the other folders that may be abandoned, newest first, and whether each is a complete backup.
+    fn expired(&self, count: usize, new: &Manifest) -> io::Result<Vec<(String, bool)>> {
         let (place, own) = (self.place(), new.name());
         let abandoned = manifest::name_at(new.time.saturating_sub(ABANDONED_MS));
         let mut names = place.list()?;
         names.retain(|name| manifest::is_name(name) && *name != own);
-        let mut kept = 1;
-        for name in names.iter().rev() {
-            match (is_complete(&place.join(name), &new.cluster)?, self) {
-                (true, _) if kept < count => kept += 1,
+        let (mut kept, mut expired) = (1, Vec::new());
+        for name in names.into_iter().rev() {
+            match is_complete(&place.join(&name), &new.cluster)? {
+                true if kept < count => kept += 1,
                 // Of two jobs that overlap, the earlier must not delete the later one's backup.
-                (true, Shelf::Directory(directory)) if *name < own => directory.delete(name)?,
-                (true, Shelf::Bucket(prefix)) if *name < own => {
-                    bucket::delete(&prefix.join(name), &new.cluster)?;
-                }
-                (false, Shelf::Bucket(prefix)) if *name < abandoned => {
-                    bucket::sweep(&prefix.join(name), &new.cluster)?;
-                }
+                true if name < own => expired.push((name, true)),
+                false if name < abandoned => expired.push((name, false)),
                 _ => {}
             }
         }
-        Ok(())
+        Ok(expired)
     }
 }
 
