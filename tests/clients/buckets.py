@@ -1,51 +1,37 @@
 #!/usr/bin/env python3
-"""Backups in a real S3 server, which is also killed halfway, and in archives.
+"""Backups in real S3 servers, one of which is also killed halfway, and in archives.
 
     QUORATE_BIN=target/debug/quorate python tests/clients/buckets.py
 
-Needs rclone and the package `redis`.
+Needs rclone, MinIO and the package `redis`.
 
 It takes long: `bash tests/long` runs it.
 """
 
 import contextlib
 import json
-import os
 import pathlib
-import random
 import shutil
-import subprocess
 import tarfile
-import tempfile
 
-import redis
-
+from support.backups import Cluster, keys_of
 from support.expect import equal
-from support.nodes import Nodes
-from support.s3 import KEY, SECRET, Relay, Server
+from support.s3 import KEY, SECRET, Minio, Relay, Server
 
 # One shard needs a multipart upload, and the others don't.
-DATA = {f"{{large}}{n}": random.Random(n).randbytes(100_000) for n in range(200)} | {f"small:{n}": b"%d" % n for n in range(200)}
+DATA = keys_of(20)
 BYTES = sum(map(len, DATA.values()))
 PREFIX = "some/night ly"
 URL = f"s3://bucket/{PREFIX}"
 
 
-class Setup:
+class Setup(Cluster):
     def __init__(self, stack: contextlib.ExitStack) -> None:
-        self.stack, self.binary = stack, os.path.abspath(os.environ["QUORATE_BIN"])
-        self.dir = pathlib.Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        super().__init__(stack, DATA)
         self.bucket = self.dir / "s3/bucket"
         self.bucket.mkdir(parents=True)
         self.server = self.serve()
         self.relay = Relay(self.server.port)
-        nodes = Nodes(self.dir)
-        stack.callback(nodes.stop)
-        stack.callback(nodes.terminate)
-        self.address, self.client = f"127.0.0.1:{nodes.ports[0]}", redis.Redis("127.0.0.1", nodes.ports[0])
-        self.client.flushall()  # the keys by which the nodes were seen to be ready
-        for key, value in DATA.items():
-            self.client.set(key, value)
 
     def serve(self, *options: str) -> Server:
         server = Server(self.bucket.parent, *options)
@@ -53,26 +39,13 @@ class Setup:
         return server
 
     def run(self, *words: str, code: int = 0, says: str = "", stdin: bytes = b"", **variables: str) -> bytes:
-        """Runs quorate without a temporary directory, and returns its output."""
         env = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_ENDPOINT_URL": f"http://127.0.0.1:{self.relay.port}"}
-        env |= {"TMPDIR": str(self.dir / "missing")} | variables
-        address = [] if {"verify", "replay", "init", "certificate"} & set(words) else ["--addr", self.address]
-        pipe = subprocess.PIPE
-        self.tool = subprocess.Popen([self.binary, *words, *address], env=env, cwd=self.dir, stdin=pipe, stdout=pipe, stderr=pipe)
-        self.stack.callback(self.tool.kill)
-        output, errors = self.tool.communicate(stdin, timeout=120)
-        said = errors.decode()
-        assert self.tool.returncode == code and says in said, f"{words}: exit code {self.tool.returncode}: {said}"
-        assert not any(secret in said for secret in (KEY, SECRET, "X-Amz")), said
+        output = self.quorate(*words, env=env | variables, code=code, says=says, stdin=stdin)
         assert self.relay.action is None, f"{words} has ended before its fault"
         return output
 
     def backups(self) -> list[pathlib.Path]:
         return sorted(manifest.parent for manifest in (self.bucket / PREFIX).glob("*/manifest.json"))
-
-    def check_data(self) -> None:
-        equal(self.client.dbsize(), len(DATA))
-        equal([key for key, value in DATA.items() if self.client.get(key) != value], [])
 
 
 def files(folder: pathlib.Path) -> list[str]:
@@ -177,10 +150,23 @@ def private_ca(s: Setup) -> None:
         s.run(*command, "s3://bucket", AWS_ENDPOINT_URL_S3=endpoint, AWS_CA_BUNDLE="tls/authority.pem")
 
 
+def minio(s: Setup) -> None:
+    server = Minio(s.dir / "minio")
+    s.stack.callback(server.kill)
+    endpoint = f"http://127.0.0.1:{server.port}"
+    for _ in range(2):
+        newest = s.run("backup", URL, "--keep", "1", AWS_ENDPOINT_URL=endpoint).decode().split(": ")[0]
+    equal([f"{URL}/{folder.name}" for folder in (server.root / "bucket" / PREFIX).iterdir()], [newest])
+    s.client.flushall()
+    s.run("restore", URL, AWS_ENDPOINT_URL=endpoint)
+    s.check_data()
+    s.run("restore", URL, code=2, says="SignatureDoesNotMatch", AWS_ENDPOINT_URL=endpoint, AWS_SECRET_ACCESS_KEY="wrong")
+
+
 def main() -> None:
     with contextlib.ExitStack() as stack:
         setup = Setup(stack)
-        for test in wrong_arguments, interrupted_backup, broken_connections, killed_during_backup, killed_during_restore, archives, keep, private_ca:
+        for test in wrong_arguments, interrupted_backup, broken_connections, killed_during_backup, killed_during_restore, archives, keep, private_ca, minio:
             test(setup)
             print("ok", test.__name__, flush=True)
 

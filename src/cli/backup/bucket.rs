@@ -28,7 +28,7 @@ impl Claim {
             return Ok(None);
         }
         let own = format!("{}{:016x}", claim_of(cluster), random_u64());
-        folder.join(&own).put(&[])?;
+        folder.join(&own).put(Vec::new())?;
         if folder.list()?.iter().any(|name| *name != own) {
             folder.join(&own).delete()?;
             return Ok(None);
@@ -44,7 +44,7 @@ impl Claim {
         if !manifest.has_files_among(&self.folder.list()?) {
             return Err(io::Error::other("some of its objects were deleted meanwhile"));
         }
-        self.folder.join(manifest::NAME).put(&manifest.json()?)?;
+        self.folder.join(manifest::NAME).put(manifest.json()?)?;
         self.is_finished = true;
         Ok(self.folder.clone())
     }

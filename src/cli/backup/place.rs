@@ -56,7 +56,7 @@ impl Place {
             Place::Disk(path) => (fs::metadata(path)?.len(), Medium::Path(path.clone())),
             Place::Bucket(object) => {
                 let version = object.find()?;
-                (version.bytes, Medium::Object(version))
+                (version.bytes(), Medium::Object(version))
             }
         };
         Ok(Blob::new(self.to_string(), medium, bytes))

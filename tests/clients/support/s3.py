@@ -1,6 +1,7 @@
-"""`rclone serve s3` on loopback, behind a relay that can act in the middle of a transfer."""
+"""`rclone serve s3` and MinIO on loopback, and a relay that can act in the middle of a transfer."""
 
 import contextlib
+import http.client
 import pathlib
 import shutil
 import socket
@@ -44,6 +45,36 @@ class Server:
         """Also makes it notice files that were changed on its disk."""
         self.kill()
         self.start()
+
+
+class Minio:
+    """Has one bucket, `bucket`."""
+
+    def __init__(self, root: pathlib.Path) -> None:
+        minio = shutil.which("minio")
+        assert minio, "this test needs MinIO, which conda-forge has as minio-server"
+        self.port, self.root, log = free_port(), root, root.parent / "minio.log"
+        (root / "bucket").mkdir(parents=True)
+        env = {"HOME": str(root.parent), "MINIO_ROOT_USER": KEY, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_UPDATE": "off", "MINIO_BROWSER": "off"}
+        with log.open("ab") as output:
+            self.process = subprocess.Popen([minio, "server", "--address", f"127.0.0.1:{self.port}", root], env=env, stdout=output, stderr=output)
+
+        def is_ready() -> bool:
+            assert self.process.poll() is None, log.read_text()
+            with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.port)) as probe, contextlib.suppress(ConnectionError):
+                probe.request("GET", "/minio/health/cluster")
+                return probe.getresponse().status == 200
+            return False
+
+        try:
+            wait_until("MinIO is ready", is_ready)
+        except AssertionError:
+            self.kill()
+            raise
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait()
 
 
 class Relay:

@@ -2,24 +2,33 @@
 
 use std::io::{self, ErrorKind, Read};
 
-use ureq::BodyReader;
+use bytes::{Buf, Bytes};
+use futures::TryStreamExt;
+use futures::stream::BoxStream;
+use object_store::{GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt};
 
 use super::Object;
-use super::client::{Failure, header, request};
+use super::client::wait;
+use super::failure::Failure;
 
 /// An object as it was when it was found. Reads fail once it is replaced.
 #[derive(Clone)]
 pub struct Version {
     object: Object,
-    etag: Option<String>,
-    pub bytes: u64,
+    found: ObjectMeta,
 }
 
 pub struct Download {
     version: Version,
     end: u64,
-    /// The open reply, with the position of its next byte.
-    body: Option<(u64, BodyReader<'static>)>,
+    open: Option<Reply>,
+}
+
+struct Reply {
+    /// The position of the first byte of `piece`.
+    position: u64,
+    piece: Bytes,
+    rest: BoxStream<'static, object_store::Result<Bytes>>,
 }
 
 impl Object {
@@ -28,52 +37,54 @@ impl Object {
         if self.key.is_empty() {
             return Err(ErrorKind::NotFound.into());
         }
-        let client = &self.client;
-        let action = client.bucket().head_object(Some(client.keys()), &self.key);
-        client.retry(|| {
-            let reply = client.send(request(&action), ())?;
-            let bytes = header(&reply, "content-length").and_then(|bytes| bytes.parse().ok());
-            Ok(Version {
-                object: self.clone(),
-                etag: header(&reply, "etag").map(String::from),
-                bytes: bytes.ok_or_else(Failure::unexpected)?,
-            })
+        let path = self.path()?;
+        let found = self.client.request(|store| {
+            let path = path.clone();
+            async move { store.head(&path).await }
+        })?;
+        Ok(Version {
+            object: self.clone(),
+            found,
         })
     }
 }
 
 impl Version {
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.found.size
+    }
+
     /// Prepares to read bytes before the position `end`.
     #[must_use]
     pub fn download(&self, end: u64) -> Download {
         Download {
             version: self.clone(),
             end,
-            body: None,
+            open: None,
         }
     }
 
-    fn get(&self, first: u64, last: u64) -> Result<BodyReader<'static>, Failure> {
-        let Object { client, key } = &self.object;
-        let action = client.bucket().get_object(Some(client.keys()), key);
-        let reply = client.send(
-            request(&action).header("range", format!("bytes={first}-{last}")),
-            (),
-        )?;
-        if header(&reply, "etag") != self.etag.as_deref() {
-            return Err(Failure::Permanent(
-                ErrorKind::Other,
-                "the object was replaced while it was read".into(),
-            ));
+    fn get(&self, position: u64, end: u64) -> Result<Reply, Failure> {
+        let (store, path) = (self.object.client.store()?, self.found.location.clone());
+        // Some servers answer a range that covers everything as if there were none, which object_store refuses.
+        let range = Some(position..end).filter(|range| *range != (0..self.bytes()));
+        let reply = wait(async move { store.get_opts(&path, GetOptions::new().with_range(range)).await })?;
+        if reply.meta.e_tag != self.found.e_tag {
+            return Err(Failure::fatal("the object was replaced while it was read"));
         }
-        // A server that ignores the range sends the whole object.
-        if !header(&reply, "content-range")
-            .unwrap_or("bytes 0-")
-            .starts_with(&format!("bytes {first}-"))
-        {
-            return Err(Failure::unexpected());
-        }
-        Ok(reply.into_body().into_reader())
+        Ok(Reply {
+            position,
+            piece: Bytes::new(),
+            rest: reply.into_stream(),
+        })
+    }
+}
+
+impl Reply {
+    async fn refilled(mut self) -> object_store::Result<Option<Reply>> {
+        let piece = self.rest.try_next().await?;
+        Ok(piece.map(|piece| Reply { piece, ..self }))
     }
 }
 
@@ -83,17 +94,19 @@ impl Download {
         if buffer.is_empty() || position >= self.end {
             return Ok(0);
         }
-        self.version.object.client.retry(|| {
-            let mut body = match self.body.take() {
-                Some((next, body)) if next == position => body,
-                _ => self.version.get(position, self.end - 1)?,
+        let mut reply = self.version.object.client.retry(|| {
+            let mut reply = match self.open.take() {
+                Some(reply) if reply.position == position => reply,
+                _ => self.version.get(position, self.end)?,
             };
-            let count = body.read(buffer).map_err(ureq::Error::from)?;
-            if count == 0 {
-                return Err(Failure::Transient("the reply ends too early".into()));
+            while reply.piece.is_empty() {
+                reply = wait(reply.refilled())?.ok_or_else(|| Failure::lost("the reply ends too early"))?;
             }
-            self.body = Some((position + count as u64, body));
-            Ok(count)
-        })
+            Ok(reply)
+        })?;
+        let count = (&mut reply.piece).reader().read(buffer)?;
+        reply.position += count as u64;
+        self.open = Some(reply);
+        Ok(count)
     }
 }
