@@ -50,6 +50,7 @@ def check_settings(binary, variables):
     """The server accepts the variables, and knows all of them."""
     with tempfile.TemporaryDirectory() as folder:
         pathlib.Path(folder, "password").write_text("sesame\n")
+        pathlib.Path(folder, "cluster.secret").write_text("0123456789abcdef" * 2 + "\n")
         variables = {name: value.replace("/run/secrets/quorate", folder) for name, value in variables.items()}
         ran = subprocess.run([binary, "server", "--check"], env=variables, capture_output=True, text=True, check=False)
     assert ran.returncode == 0 and "is unknown" not in ran.stderr, (variables, ran.stderr)

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use quorate::cluster::{JoinError, join, look_for_cluster};
+use quorate::cluster::{JoinError, Joined, join, look_for_cluster};
 use quorate::config::{Config, NodeFile};
 use quorate::gateway::Security;
 use quorate::host::Tcp;
@@ -20,6 +20,8 @@ pub struct Member {
     pub node: u64,
     /// Its data directory, unless it is the one that the cluster's config file gives.
     pub data_dir: Option<PathBuf>,
+    /// What its cluster has told it, unless it is one of the first nodes.
+    pub joined: Option<Joined>,
 }
 
 /// Lets a node that isn't one of the first join its cluster. `zone` overrides the one in its settings.
@@ -28,13 +30,11 @@ pub struct Member {
 /// The user has been told. This is the program's exit code.
 pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
     if found.data_dir.is_none() {
-        let (node, dir) = match &found.role {
-            Role::Bootstrap(config, node) => {
-                (Some(*node), config.cluster.data_dir.join(format!("node-{node}")))
-            }
-            Role::Joins(own) => (None, own.data_dir.clone()),
+        let node = match &found.role {
+            Role::Bootstrap(_, node) => Some(*node),
+            Role::Joins(_) => None,
         };
-        workdir::check(Path::new(&found.file), node, &dir).map_err(wrong)?;
+        workdir::check(Path::new(&found.file), node, &found.directory()).map_err(wrong)?;
     }
     let (mut config, node) = match found.role {
         Role::Bootstrap(config, node) => (*config, node),
@@ -66,7 +66,18 @@ pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
         config,
         node,
         data_dir: found.data_dir,
+        joined: None,
     })
+}
+
+/// The config of a node that has joined its cluster. `name` is that of its own file.
+///
+/// # Errors
+/// Text for the user, if the file doesn't fit the cluster's settings.
+pub fn config_of(joined: &Joined, file: &NodeFile, name: &str) -> Result<Config, String> {
+    let config = joined.config(file);
+    config.check_changes(Path::new(name)).map_err(|e| e.to_string())?;
+    Ok(config)
 }
 
 /// Tells the user about a wrong argument or file.
@@ -94,15 +105,12 @@ fn by_itself(
     match with_store(&file.data_dir, async |store| {
         join(store, network.as_ref(), &file, &file.join).await
     }) {
-        Ok(joined) => {
-            let config = joined.config(&file);
-            config.check_changes(Path::new(name)).map_err(wrong)?;
-            Ok(Member {
-                config,
-                node: joined.node,
-                data_dir: Some(file.data_dir),
-            })
-        }
+        Ok(joined) => Ok(Member {
+            config: config_of(&joined, &file, name).map_err(wrong)?,
+            node: joined.node,
+            data_dir: Some(file.data_dir),
+            joined: Some(joined),
+        }),
         Err(error @ JoinError::NoSeed) => Err(wrong(error)),
         Err(error) => Err(failed(error)),
     }

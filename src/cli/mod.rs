@@ -29,6 +29,7 @@ mod recover;
 mod redis_conf;
 mod relay;
 mod reply;
+mod restart;
 mod run;
 mod source;
 mod started;
@@ -253,7 +254,7 @@ struct ServerOptions {
     /// For machines that learn their zone only at startup. At bootstrap, replicas are placed by the zones in the config file.
     #[arg(long, env = "QUORATE_ZONE")]
     zone: Option<String>,
-    /// Check the settings and exit, without starting the node.
+    /// Check the settings, and the certificates, secret and users that they name, and exit without starting the node.
     #[arg(long)]
     check: bool,
     /// Test builds only: a file with the milliseconds to add to this node's clock. Changes take effect while the node runs.

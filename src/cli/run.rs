@@ -7,16 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::base::version;
-use quorate::cluster::Env;
+use quorate::cluster::{CheckConfig, Env};
 use quorate::config::Config;
-use quorate::gateway::{Server, ServerError, ServerOptions};
+use quorate::gateway::{Server, ServerError, ServerOptions, check_files};
 use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory, with_stated_limit};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::manager::Manager;
+use super::source::Role;
 use super::started::{self, Origin};
 use super::variables::Variables;
-use super::{clock, fresh, member, out};
+use super::{clock, fresh, member, out, restart};
 
 /// How often to check whether a node has stopped by itself.
 const WATCH: Duration = Duration::from_millis(200);
@@ -91,7 +92,7 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         return ExitCode::FAILURE;
     }
     if options.check {
-        return ExitCode::SUCCESS;
+        return check(&found.role);
     }
     let file = found.file.clone();
     let member = match member::enroll(found, options.zone()) {
@@ -122,10 +123,6 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         .config
         .node(member.node)
         .map_or(0, |own| own.container_memory);
-    let machine = Machine {
-        clock,
-        look_at_memory: with_stated_limit(system_memory(memory_root.unwrap_or(Path::new("/"))), stated),
-    };
     if let Some(dir) = &member.data_dir {
         make_parent(dir);
     }
@@ -133,13 +130,33 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         config: &file,
         data_dir: member.data_dir.as_deref(),
     };
+    let dir = origin.dir(&member.config, member.node);
+    let machine = Machine {
+        clock,
+        look_at_memory: with_stated_limit(system_memory(memory_root.unwrap_or(Path::new("/"))), stated),
+        check_config: Some(restart::check_of(&options.source, &member, dir)),
+    };
     run(member.config, &[member.node], &origin, &machine)
 }
 
-/// The parts of a node's environment that test builds can replace.
+/// The rest of `--check`, once the settings are known to be valid.
+fn check(role: &Role) -> ExitCode {
+    let wrong = match role {
+        Role::Bootstrap(config, node) => check_files(&config.tls, &config.peers, &config.access, *node),
+        // The cluster chooses its id.
+        Role::Joins(own) => check_files(&own.tls, &own.peers, &own.access, 0),
+    };
+    if wrong.is_empty() {
+        return ExitCode::SUCCESS;
+    }
+    member::wrong(wrong.join("\n"))
+}
+
+/// The parts of a node's environment that depend on the command and its flags.
 struct Machine {
     clock: Clock,
     look_at_memory: LookAtMemory,
+    check_config: Option<Arc<CheckConfig>>,
 }
 
 impl Machine {
@@ -147,6 +164,7 @@ impl Machine {
         Machine {
             clock: system_clock(),
             look_at_memory: system_memory(Path::new("/")),
+            check_config: None,
         }
     }
 }
@@ -165,6 +183,7 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
             env: Env {
                 clock: Arc::clone(&machine.clock),
                 look_at_memory: Arc::clone(&machine.look_at_memory),
+                check_config: machine.check_config.clone(),
                 ..Env::real(&dir)
             },
         }) {

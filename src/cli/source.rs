@@ -102,7 +102,24 @@ pub enum Role {
     Joins(Box<NodeFile>),
 }
 
+impl Found {
+    /// The node's data directory.
+    pub fn directory(&self) -> PathBuf {
+        self.data_dir.clone().unwrap_or_else(|| match &self.role {
+            Role::Bootstrap(config, id) => config.cluster.data_dir.join(format!("node-{id}")),
+            Role::Joins(node) => node.data_dir.clone(),
+        })
+    }
+}
+
 impl Source {
+    /// Whether the config file or the file of a variable is no regular one, so that it may not be readable a second time.
+    pub fn reads_a_pipe(&self) -> bool {
+        let variables = Variables::new(std::env::vars_os());
+        let mut files = self.config.as_deref().into_iter().chain(variables.files());
+        files.any(|file| file.exists() && !file.is_file())
+    }
+
     /// Reads and validates the settings.
     ///
     /// # Errors
@@ -144,11 +161,7 @@ impl Source {
         if let Some(dir) = &self.data_dir {
             return Ok(dir.clone());
         }
-        let found = self.find_existing()?;
-        Ok(found.data_dir.unwrap_or(match found.role {
-            Role::Bootstrap(config, id) => config.cluster.data_dir.join(format!("node-{id}")),
-            Role::Joins(node) => node.data_dir,
-        }))
+        Ok(self.find_existing()?.directory())
     }
 
     fn find_in(&self, path: Option<&Path>, variables: &Variables) -> Result<Found, String> {

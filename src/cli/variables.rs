@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::Path;
 
 use clap::CommandFactory;
 use quorate::config::{AccessSection, Override};
@@ -52,6 +53,12 @@ impl Variables {
             |name: &&String| ["REQUIREPASS", "PEERS_SECRET"].contains(&name.trim_end_matches(FILE));
         let secrets = self.empty.iter().filter(is_secret);
         secrets.map(|name| format!("{PREFIX}{name} is empty, so it counts as not set and protects nothing"))
+    }
+
+    /// The files that variables name.
+    pub fn files(&self) -> impl Iterator<Item = &Path> {
+        let named = self.set.iter().filter(|(name, _)| name.ends_with(FILE));
+        named.map(|(_, file)| Path::new(file))
     }
 
     /// Whether there is a password for tools, which is easily mistaken for that of the node.

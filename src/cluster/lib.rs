@@ -69,6 +69,7 @@ pub use operating::services::settings::ClusterSettings;
 pub use operating::services::users::ClusterUsers;
 pub use operating::start::env::{Env, OpenDisk};
 pub use operating::start::join::listening_time;
+pub use operating::start::next::{CheckConfig, Running};
 pub use operating::start::salvage::{SalvageError, Salvaged, salvage};
 pub use operating::start::{NodeOptions, StartError, caught_up, newest_rules, start};
 pub use operating::status::figures::Saved;

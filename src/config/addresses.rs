@@ -311,6 +311,21 @@ impl NodeSection {
         self.reached_at().swap_remove(1).1
     }
 
+    /// The IP addresses at which the node listens, each with its key. Those of host names are right only after [`NodeSection::names`].
+    pub fn listens_at(&self) -> impl Iterator<Item = (&'static str, SocketAddr)> + use<> {
+        let all = [
+            ("client", Some(self.client)),
+            ("peer", Some(self.peer)),
+            ("admin", Some(self.admin)),
+            ("memcached", self.memcached),
+            ("redis_cluster", self.redis_cluster),
+            ("tls_client", self.tls.client),
+            ("tls_memcached", self.tls.memcached),
+            ("tls_admin", self.tls.admin),
+        ];
+        all.into_iter().filter_map(|(key, ip)| Some((key, ip?)))
+    }
+
     /// Announces the host names in the node's addresses. To be called before IP addresses take their place, which may be others tomorrow.
     pub fn announce_names(&mut self) {
         let names = self.names().map(|(key, name, _)| (key, name.to_owned()));

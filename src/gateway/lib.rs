@@ -38,4 +38,4 @@ mod server;
 mod session;
 mod shared;
 
-pub use server::{Security, Server, ServerError, ServerOptions, serve};
+pub use server::{NextStart, Security, Server, ServerError, ServerOptions, check_files, serve};

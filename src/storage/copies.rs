@@ -52,6 +52,11 @@ fn is_damage(error: &io::Error) -> bool {
 }
 
 impl Store {
+    /// Whether a start would find the store, or could rebuild it.
+    pub(super) fn would_open(&self) -> io::Result<bool> {
+        Ok(self.db.is_in_place()? || !read_all(self.disk.as_ref())?.is_empty())
+    }
+
     /// Durable when this returns.
     pub(super) fn copy(&self, name: &str, value: &[u8]) -> io::Result<()> {
         if read(self.disk.as_ref(), name)?.as_deref() == Some(value) {

@@ -2,11 +2,12 @@
 
 use std::fs::{DirBuilder, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, FileExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Access, FallocateFlags};
 use rustix::io::Errno;
 
 use super::disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
@@ -24,7 +25,7 @@ pub const IN_USE: &str = "another quorate uses it";
 pub const ASIDE: &str = "damaged";
 
 /// The folders of a data directory. The files beside them have no keys and no passwords.
-const FOLDERS: [&str; 4] = ["store", super::COPIES, "journal", "snapshots"];
+pub(super) const FOLDERS: [&str; 4] = ["store", super::COPIES, "journal", "snapshots"];
 const OWNER_ONLY: u32 = 0o700;
 
 /// Creates a folder and those above it, unless they exist. Only the owner can open them.
@@ -43,10 +44,21 @@ fn make_private(folder: &Path) -> io::Result<()> {
     }
 }
 
+/// Whether a path still leads to a file or folder that is open.
+fn leads_to(path: &Path, open: &File) -> io::Result<bool> {
+    let (named, open) = match std::fs::metadata(path) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(false),
+        named => (named?, open.metadata()?),
+    };
+    Ok((named.dev(), named.ino()) == (open.dev(), open.ino()))
+}
+
 /// A node's directory in the file system.
 #[derive(Debug, Clone)]
 pub struct Directory {
     dir: PathBuf,
+    /// Tells the directory from another one that takes its name.
+    open: Arc<File>,
     entries_bytes: usize,
 }
 
@@ -57,7 +69,8 @@ impl Directory {
     /// The directory cannot be created. The message includes its path.
     pub fn open(dir: &Path) -> io::Result<Directory> {
         let parent = dir.parent().map_or(Ok(()), std::fs::create_dir_all);
-        parent.and_then(|()| create_private(dir)).map_err(|e| {
+        let created = parent.and_then(|()| create_private(dir));
+        let open = created.and_then(|()| File::open(dir)).map_err(|e| {
             let text = format!("cannot create the data directory {}: {e}", dir.display());
             io::Error::new(e.kind(), text)
         })?;
@@ -72,6 +85,7 @@ impl Directory {
         }
         Ok(Directory {
             dir: dir.to_path_buf(),
+            open: Arc::new(open),
             entries_bytes: JOURNAL_MEMORY_BYTES,
         })
     }
@@ -83,6 +97,35 @@ impl Directory {
             entries_bytes,
             ..self
         }
+    }
+
+    /// False if the directory was deleted, moved, replaced, unmounted or hidden by a mount since it was opened.
+    pub(super) fn is_in_place(&self) -> io::Result<bool> {
+        leads_to(&self.dir, &self.open)
+    }
+
+    /// The size of a file or folder; `None` if it doesn't exist. Fails unless the process may read and write it.
+    pub(super) fn usable_size(&self, name: &str) -> io::Result<Option<u64>> {
+        let path = self.dir.join(name);
+        let allowed = rustix::fs::access(&path, Access::READ_OK | Access::WRITE_OK);
+        match allowed
+            .map_err(io::Error::from)
+            .and_then(|()| std::fs::metadata(&path))
+        {
+            Ok(found) => Ok(Some(found.len())),
+            Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(e) => Err(io::Error::new(
+                e.kind(),
+                format!("{} can't be read and written: {e}", path.display()),
+            )),
+        }
+    }
+
+    /// As [`Directory::usable_size`], for the file that has a database's content.
+    pub(super) fn database_size(&self, name: &str) -> io::Result<Option<u64>> {
+        self.usable_size(name)?;
+        self.usable_size(&format!("{name}/conf"))?;
+        self.usable_size(&format!("{name}/db"))
     }
 
     fn names(&self, folder: &str, wanted: impl Fn(&Path) -> bool) -> io::Result<Vec<String>> {
@@ -231,6 +274,10 @@ impl Disk for Directory {
     fn threads(&self) -> bool {
         true
     }
+
+    fn directory(&self) -> Option<&Directory> {
+        Some(self)
+    }
 }
 
 /// Creates a file of zeros. For a file that is written only `once`, allocating the blocks is enough. Files
@@ -261,6 +308,8 @@ struct Sled {
     db: sled::Db,
     file: File,
     path: PathBuf,
+    /// The file's size at the last sync.
+    synced_bytes: AtomicU64,
 }
 
 impl Sled {
@@ -296,7 +345,12 @@ impl Sled {
             }
         };
         let file = File::options().read(true).write(true).open(path.join("db"))?;
-        Ok(Sled { db, file, path })
+        Ok(Sled {
+            db,
+            file,
+            path,
+            synced_bytes: AtomicU64::new(0),
+        })
     }
 }
 
@@ -316,6 +370,8 @@ impl Database for Sled {
     fn sync(&self) -> io::Result<()> {
         self.db.flush().map_err(sled_error)?;
         self.file.sync_data()?;
+        self.synced_bytes
+            .store(self.file.metadata()?.len(), Ordering::Relaxed);
         for entry in std::fs::read_dir(&self.path)? {
             let path = entry?.path();
             if path.is_file() {
@@ -324,6 +380,11 @@ impl Database for Sled {
         }
         sync_dir(&self.path)?;
         self.path.parent().map_or(Ok(()), sync_dir)
+    }
+
+    fn is_in_place(&self) -> io::Result<bool> {
+        let is_whole = self.file.metadata()?.len() >= self.synced_bytes.load(Ordering::Relaxed);
+        Ok(is_whole && leads_to(&self.path.join("db"), &self.file)?)
     }
 }
 

@@ -7,6 +7,8 @@
 use std::io;
 use std::sync::Arc;
 
+use super::Directory;
+
 /// A file that is written in place.
 pub trait DiskFile: Send {
     /// Writes all of `bytes` at offset `at`.
@@ -35,6 +37,11 @@ pub trait Database: Send + Sync {
 
     /// Makes all puts survive a power loss, and the database's own files too.
     fn sync(&self) -> io::Result<()>;
+
+    /// False if its file was deleted, replaced or truncated since the last sync.
+    fn is_in_place(&self) -> io::Result<bool> {
+        Ok(true)
+    }
 }
 
 /// Space of the file system that holds a node's directory.
@@ -105,6 +112,11 @@ pub trait Disk: Send + Sync {
 
     /// True if work may run in threads of its own; false in a simulation.
     fn threads(&self) -> bool;
+
+    /// The directory in the file system, where others can change the files; `None` in a simulation.
+    fn directory(&self) -> Option<&Directory> {
+        None
+    }
 }
 
 /// Whether [`Disk::database`] may or must create the database.

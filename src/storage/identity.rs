@@ -97,19 +97,28 @@ impl Identity {
         let Some(found) = Identity::find(store)? else {
             return Ok(None);
         };
-        if found.node_id != node_id {
+        found.check(node_id, layout)?;
+        Ok(Some(found))
+    }
+
+    /// Compares the identity with the config's node id and layout.
+    ///
+    /// # Errors
+    /// [`IdentityError`], which says what differs.
+    pub fn check(&self, node_id: NodeId, layout: &str) -> Result<(), IdentityError> {
+        if self.node_id != node_id {
             return Err(IdentityError::Node {
-                found: found.node_id,
+                found: self.node_id,
                 wanted: node_id,
             });
         }
-        if found.layout != layout {
+        if self.layout != layout {
             return Err(IdentityError::Layout {
-                found: found.layout,
+                found: self.layout.clone(),
                 wanted: layout.into(),
             });
         }
-        Ok(Some(found))
+        Ok(())
     }
 
     /// Writes the identity; it is durable when this returns.

@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 
 use super::backlog::STALL;
 use super::flusher::Flusher;
+use super::inspection::JournalFiles;
 use super::mirror::Logs;
 use super::needs::Needs;
 use super::replay::Replayed;
@@ -88,6 +89,7 @@ struct Inner {
     /// See [`Journal::claim_flush`].
     is_flush_due: AtomicBool,
     ready: Ready,
+    files: JournalFiles,
     figures: Arc<JournalFigures>,
     /// Keeps the directory locked against other processes.
     store: Store,
@@ -164,6 +166,7 @@ impl Journal {
         #[expect(clippy::disallowed_methods, reason = "backlog.rs bounds it")]
         let (queue, ops) = channel();
         let (ready, figures) = (segments.ready(), segments.figures());
+        let files = JournalFiles::new(Arc::clone(&store.disk), segments.live());
         let flusher = Flusher::new(ops, segments, Arc::clone(&mirror), needs, next, watermark, tell);
         let flusher = start(flusher)?;
         Ok(Journal {
@@ -173,6 +176,7 @@ impl Journal {
                 flusher,
                 is_flush_due: AtomicBool::new(false),
                 ready,
+                files,
                 figures,
                 store,
             }),
@@ -313,6 +317,19 @@ impl Journal {
     #[must_use]
     pub fn figures(&self) -> &JournalFigures {
         &self.inner.figures
+    }
+
+    /// The journal's files, for scrubbing.
+    #[must_use]
+    pub fn files(&self) -> &JournalFiles {
+        &self.inner.files
+    }
+
+    /// The names of the groups' current snapshots.
+    #[must_use]
+    pub fn current_snapshots(&self) -> Vec<String> {
+        let current = |group| self.with(group, |log| Some(log.snapshot.as_ref()?.0.clone()));
+        self.groups().into_iter().filter_map(current).collect()
     }
 
     /// Size of the log entries in memory.

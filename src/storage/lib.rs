@@ -36,6 +36,9 @@ mod full_tests;
 #[cfg(fuzzing)]
 pub mod fuzzing;
 mod identity;
+mod inspection;
+#[cfg(test)]
+mod inspection_tests;
 mod journal;
 #[cfg(test)]
 mod journal_tests;
@@ -65,6 +68,7 @@ pub use disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 pub use flusher::Flusher;
 pub use frame::Record;
 pub use identity::{COPY_MARK, Identity, IdentityError};
+pub use inspection::{Inspection, JournalFiles};
 pub use journal::{Done, Journal, StartFlusher, Synced, Tell, flusher_thread};
 pub use lock::DirectoryLock;
 pub use mirror::{GroupLog, Stretch};
@@ -88,6 +92,12 @@ pub struct Store {
 }
 
 impl Store {
+    /// The data directory's path, for messages.
+    #[must_use]
+    pub fn place(&self) -> String {
+        self.disk.place()
+    }
+
     /// Whether the data directory has any journal files.
     pub fn has_journal(&self) -> io::Result<bool> {
         Ok(!self.disk.files("journal")?.is_empty())

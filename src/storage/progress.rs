@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::{Disk, DiskFile, Store};
 use quorate_base::codec;
 
-const NAME: &str = "progress";
+pub(super) const NAME: &str = "progress";
 /// A checksum, the encoded group and note, and zeros.
 const SLOT_BYTES: usize = 64;
 const CHECKSUM_BYTES: usize = 4;

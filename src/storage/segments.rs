@@ -36,19 +36,23 @@ pub(super) const HEADER_BYTES: usize = 28;
 /// Offset in a frame from which its checksum is computed.
 const COVERED: usize = 8;
 
-#[derive(Debug)]
-struct Segment {
-    name: u32,
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Segment {
+    pub name: u32,
     /// Number of its first frame.
-    first: u64,
-    bytes: u64,
+    pub first: u64,
+    pub bytes: u64,
+    /// Number and offset of its last frame. `None` until one is written.
+    pub last: Option<(u64, u64)>,
 }
+
+/// The segments that a start needs, oldest first. The last one is being written. Never locked during I/O.
+pub(super) type Live = Arc<Mutex<VecDeque<Segment>>>;
 
 /// The journal's segments, and the position for the next frame.
 pub(super) struct Segments {
     disk: Arc<dyn Disk>,
-    /// Oldest first. The last one is being written.
-    live: VecDeque<Segment>,
+    live: Live,
     head: Option<Box<dyn DiskFile>>,
     at: u64,
     spares: Spares,
@@ -102,8 +106,8 @@ impl JournalFigures {
 }
 
 /// Content of a segment file, as read at a start.
-struct Found {
-    segment: Segment,
+pub(super) struct Found {
+    pub segment: Segment,
     /// Number after its last complete frame.
     end: u64,
     /// Offset after that frame.
@@ -136,7 +140,7 @@ struct Header {
     floor: u64,
 }
 
-fn damaged(text: String) -> io::Error {
+pub(super) fn damaged(text: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -158,6 +162,11 @@ fn frame(bytes: &[u8]) -> Option<(Header, &[u8])> {
     whole.then(|| (header, &covered[HEADER_BYTES - COVERED..]))
 }
 
+/// Whether this is the header of the frame with this number.
+pub(super) fn is_header_of(header: &[u8], number: u64) -> bool {
+    number_at(header, 0) == Some(MAGIC.to_le_bytes()) && number_at(header, 12) == Some(number.to_le_bytes())
+}
+
 /// All complete frames from the start of a segment, up to the first gap in their numbers.
 fn frames(bytes: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
     let (mut at, mut expected) = (0, None);
@@ -175,6 +184,12 @@ fn frames(bytes: &[u8]) -> impl Iterator<Item = (Header, &[u8])> {
 /// Path of the segment `name`.
 pub(super) fn path(name: u32) -> String {
     format!("{FOLDER}/{name:04}.seg")
+}
+
+/// The segments that have a file.
+pub(super) fn names(disk: &dyn Disk) -> io::Result<Vec<u32>> {
+    let name = |file: &String| file.strip_suffix(".seg")?.parse().ok();
+    Ok(disk.files(FOLDER)?.iter().filter_map(name).collect())
 }
 
 fn read(disk: &dyn Disk, name: u32) -> io::Result<Vec<u8>> {
@@ -231,7 +246,7 @@ impl Segments {
         let at = found.last().map_or(0, |last| last.end_at);
         let mut segments = Segments {
             disk: Arc::clone(disk),
-            live: found.into_iter().map(|found| found.segment).collect(),
+            live: Arc::new(Mutex::new(found.into_iter().map(|found| found.segment).collect())),
             head: None,
             at,
             spares: Spares::new(Arc::clone(disk), free, names),
@@ -239,7 +254,7 @@ impl Segments {
             ready: Ready::default(),
             figures: Arc::default(),
         };
-        if let Some(last) = segments.live.back() {
+        if let Some(last) = segments.newest() {
             segments.head = Some(disk.open(&path(last.name))?);
         }
         match segments.spares.ensure_one() {
@@ -268,7 +283,7 @@ impl Segments {
         let crc = crc32fast::hash(&buffer[COVERED..]);
         buffer[4..8].copy_from_slice(&crc.to_le_bytes());
         let bytes = buffer.len() as u64;
-        let fits = self.live.back().is_some_and(|head| self.at + bytes <= head.bytes);
+        let fits = self.newest().is_some_and(|head| self.at + bytes <= head.bytes);
         if !fits {
             self.begin_segment(number, bytes)?;
         }
@@ -281,7 +296,10 @@ impl Segments {
         self.figures.writes.took(began.elapsed());
         self.at += bytes;
         self.note_ready();
-        let segment = self.live.back().map_or(0, |head| head.name);
+        let segment = self.live.lock().back_mut().map_or(0, |head| {
+            head.last = Some((number, at));
+            head.name
+        });
         Ok(Written {
             began: !fits,
             place: JournalOffset { segment, at },
@@ -311,7 +329,7 @@ impl Segments {
     /// # Errors
     /// I/O errors. A disk without room for the write is no error: that one is a precaution.
     pub(crate) fn sync_last_frame(&mut self) -> io::Result<()> {
-        let (Some(segment), Some(head)) = (self.live.back(), &mut self.head) else {
+        let (Some(segment), Some(head)) = (self.newest(), &mut self.head) else {
             return Ok(());
         };
         let bytes = read(self.disk.as_ref(), segment.name)?;
@@ -334,8 +352,8 @@ impl Segments {
         for name in std::mem::take(&mut self.leftovers) {
             self.disk.remove(&path(name))?;
         }
-        while self.live.get(1).is_some_and(|second| second.first <= floor) {
-            let Some(oldest) = self.live.pop_front() else {
+        while self.second_first().is_some_and(|second| second <= floor) {
+            let Some(oldest) = self.live.lock().pop_front() else {
                 break;
             };
             let usual = oldest.bytes == self.disk.segment_bytes();
@@ -354,11 +372,16 @@ impl Segments {
     }
 
     fn note_ready(&self) {
-        let left = self
-            .live
-            .back()
-            .map_or(0, |head| head.bytes.saturating_sub(self.at));
+        let left = self.newest().map_or(0, |head| head.bytes.saturating_sub(self.at));
         self.ready.0.store(left + self.spares.bytes(), Ordering::Relaxed);
+    }
+
+    fn newest(&self) -> Option<Segment> {
+        self.live.lock().back().copied()
+    }
+
+    pub(crate) fn live(&self) -> Live {
+        Arc::clone(&self.live)
     }
 
     pub(crate) fn ready(&self) -> Ready {
@@ -380,18 +403,18 @@ impl Segments {
 
     /// Size of all segments with needed frames.
     pub(crate) fn bytes(&self) -> u64 {
-        self.live.iter().map(|segment| segment.bytes).sum()
+        self.live.lock().iter().map(|segment| segment.bytes).sum()
     }
 
     /// Number of the first frame in the segment that is being written; 0 if there is none yet.
     pub(crate) fn head_first(&self) -> u64 {
-        self.live.back().map_or(0, |segment| segment.first)
+        self.newest().map_or(0, |segment| segment.first)
     }
 
     /// Number of the first frame in the second-oldest segment. If nothing before it is needed, the oldest
     /// segment can be reused.
     pub(crate) fn second_first(&self) -> Option<u64> {
-        self.live.get(1).map(|segment| segment.first)
+        self.live.lock().get(1).map(|segment| segment.first)
     }
 
     fn begin_segment(&mut self, first: u64, bytes: u64) -> io::Result<()> {
@@ -399,10 +422,11 @@ impl Segments {
         let name = self.spares.take(size)?;
         self.head = Some(self.disk.open(&path(name))?);
         self.at = 0;
-        self.live.push_back(Segment {
+        self.live.lock().push_back(Segment {
             name,
             first,
             bytes: size,
+            last: None,
         });
         Ok(())
     }
@@ -421,30 +445,28 @@ struct Scanned {
 fn scan(disk: &dyn Disk) -> io::Result<Scanned> {
     let mut scanned = Scanned::default();
     let usual = disk.segment_bytes();
-    for file in disk.files(FOLDER)? {
-        let name = file
-            .strip_suffix(".seg")
-            .and_then(|name| name.parse::<u32>().ok());
-        let Some(name) = name else {
-            continue;
-        };
+    for name in names(disk)? {
         scanned.names = scanned.names.max(name);
-        let bytes = read(disk, name)?;
-        let size = bytes.len() as u64;
-        match found(name, &bytes) {
-            Some(_) if size < usual => {
-                return Err(damaged(format!(
-                    "{}/{} has {size} bytes instead of {usual}: it was truncated",
-                    disk.place(),
-                    path(name)
-                )));
-            }
-            Some(found) => scanned.found.push(found),
-            None if size == usual => scanned.free.push(name),
-            None => scanned.leftovers.push(name),
+        match scan_one(disk, name)? {
+            (Some(found), _) => scanned.found.push(found),
+            (None, size) if size == usual => scanned.free.push(name),
+            (None, _) => scanned.leftovers.push(name),
         }
     }
     Ok(scanned)
+}
+
+/// Reads a segment file. Returns its frames, if it has any, and its size.
+pub(super) fn scan_one(disk: &dyn Disk, name: u32) -> io::Result<(Option<Found>, u64)> {
+    let bytes = read(disk, name)?;
+    let (found, size, usual) = (found(name, &bytes), bytes.len() as u64, disk.segment_bytes());
+    if found.is_some() && size < usual {
+        let (place, file) = (disk.place(), path(name));
+        return Err(damaged(format!(
+            "{place}/{file} has {size} bytes instead of {usual}: it was truncated"
+        )));
+    }
+    Ok((found, size))
 }
 
 fn found(name: u32, bytes: &[u8]) -> Option<Found> {
@@ -458,6 +480,7 @@ fn found(name: u32, bytes: &[u8]) -> Option<Found> {
                 name,
                 first,
                 bytes: bytes.len() as u64,
+                last: Some((header.number, at)),
             },
             end: header.number + 1,
             end_at: at + (HEADER_BYTES + payload.len()) as u64,

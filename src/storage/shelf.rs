@@ -36,6 +36,17 @@ struct State {
     claims: HashMap<String, Weak<Claimed>>,
     /// Discarded snapshots, with the number of failed deletions.
     old: BTreeMap<String, u32>,
+    /// What is known of the finished snapshots that aren't discarded.
+    conditions: BTreeMap<String, Condition>,
+}
+
+/// What a snapshot was like when it was last written or verified.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Condition {
+    /// The size of its file.
+    pub bytes: u64,
+    /// Why it couldn't be read.
+    pub damage: Option<String>,
 }
 
 /// Shared by all claims on one snapshot.
@@ -66,6 +77,12 @@ impl Claim {
 
     pub(super) fn is_on(&self, shelf: &Arc<Shelf>) -> bool {
         Arc::ptr_eq(&self.0.shelf, shelf)
+    }
+
+    pub(super) fn note_damage(&self, damage: Option<String>) {
+        if let Some(condition) = self.0.shelf.state.lock().conditions.get_mut(&self.0.name) {
+            condition.damage = damage;
+        }
     }
 
     pub(super) fn place(&self) -> String {
@@ -126,7 +143,31 @@ impl Shelf {
 
     /// Marks a snapshot for deletion by [`Shelf::tidy`], as soon as nobody has a claim on it.
     pub(crate) fn discard(&self, name: &str) {
-        self.state.lock().old.entry(name.to_owned()).or_default();
+        let mut state = self.state.lock();
+        state.old.entry(name.to_owned()).or_default();
+        state.conditions.remove(name);
+    }
+
+    /// Notes the size of a complete snapshot, by which a truncation shows without reading it.
+    pub(crate) fn note_size(&self, name: &str) -> io::Result<()> {
+        let Some(directory) = self.disk.directory() else {
+            return Ok(());
+        };
+        let bytes = directory.database_size(&path(name))?.unwrap_or(0);
+        let mut state = self.state.lock();
+        if !state.old.contains_key(name) {
+            state.conditions.entry(name.to_owned()).or_default().bytes = bytes;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn condition(&self, name: &str) -> Condition {
+        self.state
+            .lock()
+            .conditions
+            .get(name)
+            .cloned()
+            .unwrap_or_default()
     }
 
     /// Deletes discarded snapshots that nobody has a claim on. If that fails, the next call tries again.

@@ -14,6 +14,7 @@ use std::{fmt, io};
 use serde::{Deserialize, Serialize};
 
 use super::disk::{Database, Disk};
+use super::inspection::is_damage;
 use super::shelf::{Claim, FOLDER, Shelf};
 use quorate_base::codec;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
@@ -39,7 +40,7 @@ struct Footer {
 /// The node's snapshots. Clones share them.
 #[derive(Clone)]
 pub struct Snapshots {
-    shelf: Arc<Shelf>,
+    pub(super) shelf: Arc<Shelf>,
 }
 
 impl fmt::Debug for Snapshots {
@@ -62,7 +63,9 @@ impl Snapshots {
     pub fn open(disk: Arc<dyn Disk>, current: &[String]) -> io::Result<Snapshots> {
         let shelf = Shelf::new(disk);
         for name in shelf.disk.databases(FOLDER)? {
-            if !current.contains(&name) {
+            if current.contains(&name) {
+                shelf.note_size(&name)?;
+            } else {
                 shelf.discard(&name);
             }
         }
@@ -126,9 +129,17 @@ impl Claim {
     /// # Errors
     /// As for [`Claim::read`] and [`SnapshotReader::next`].
     pub fn verify(&self) -> io::Result<()> {
-        let mut reader = self.read()?;
-        while reader.next(SNAPSHOT_CHUNK_BYTES)?.is_some() {}
-        Ok(())
+        let verified = self.read().and_then(|mut reader| {
+            while reader.next(SNAPSHOT_CHUNK_BYTES)?.is_some() {}
+            Ok(())
+        });
+        match &verified {
+            Ok(()) => self.note_damage(None),
+            Err(e) if is_damage(e) => self.note_damage(Some(e.to_string())),
+            // Says nothing about the snapshot, as on a full disk.
+            Err(_) => {}
+        }
+        verified
     }
 
     /// Opens a finished snapshot for reading.
@@ -249,6 +260,9 @@ impl SnapshotWriter {
         let footer = codec::encode(&footer).map_err(io::Error::other)?;
         self.db.put(FOOTER, &footer)?;
         self.db.sync()?;
+        if let Some((snapshots, _)) = &self.rest.open {
+            snapshots.shelf.note_size(&self.rest.name)?;
+        }
         self.rest.open = None;
         Ok(self.bytes)
     }

@@ -25,7 +25,19 @@ impl Watermark {
     /// # Errors
     /// I/O errors; `InvalidData` for a wrong checksum.
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<Watermark> {
-        let next = match disk.read(NAME)? {
+        Ok(Watermark {
+            next: Watermark::read(disk)?,
+            file: disk.open(NAME)?,
+            synced: None,
+        })
+    }
+
+    /// The value in the file; 0 without one.
+    ///
+    /// # Errors
+    /// As for [`Watermark::open`].
+    pub(crate) fn read(disk: &dyn Disk) -> io::Result<u64> {
+        Ok(match disk.read(NAME)? {
             None => 0,
             Some(bytes) if bytes.is_empty() => 0,
             Some(bytes) => {
@@ -38,11 +50,6 @@ impl Watermark {
                     .rev()
                     .fold(0, |value, &byte| value << 8 | u64::from(byte))
             }
-        };
-        Ok(Watermark {
-            file: disk.open(NAME)?,
-            next,
-            synced: None,
         })
     }
 

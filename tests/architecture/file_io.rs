@@ -17,7 +17,8 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     snapshot::write( snapshot::copy( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
     last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
-    check_records( check_watermark( open_snapshots( read_directory( intact_store(";
+    check_records( check_watermark( open_snapshots( read_directory( intact_store( \
+    inspection.faults( data_obstacles( journal.verify( archive.measure( check_files(";
 
 /// Files in `src/`, with their functions that may wait, or `*` for all.
 const MAY_WAIT: &[(&str, &str)] = &[
@@ -25,6 +26,7 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("cluster/operating/joining/remembered.rs", "*"),
     ("cluster/operating/start/damage.rs", "intact_store"),
     ("cluster/operating/start/env.rs", "real"),
+    ("cluster/operating/start/next.rs", "data_obstacles"),
     (
         "cluster/operating/start/opened.rs",
         "open_or_begin_anew open_snapshots check_records check_watermark read_directory",
@@ -34,6 +36,8 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("host/tls/material.rs", "read"),
     ("raft/halting/mod.rs", "open take"),
     ("raft/state/snapshot.rs", "write copy thaw"),
+    // It has a thread of its own.
+    ("gateway/server/checks.rs", "*"),
     // They read /proc and /sys, which are in memory.
     ("gateway/observe/process.rs", "*"),
     ("host/cgroups.rs", "*"),

@@ -171,6 +171,7 @@ impl Host {
                 Ok(disk)
             }),
             look_at_memory: Arc::new(|| None),
+            check_config: None,
             busy_time: Arc::new(move || turmoil::sim_elapsed().unwrap_or_default() * busy_percent / 100),
             start_flusher: Arc::new(move |flusher| {
                 quorate::host::spawn(flush(flusher, Arc::clone(&flush_ms)));

@@ -19,6 +19,7 @@ use crate::operating::services::settings::LocalSettings;
 use crate::operating::upkeep::coverage::Coverage;
 use crate::operating::upkeep::leader_watch::LeaderWatch;
 use crate::operating::upkeep::moving::Progress;
+use crate::operating::upkeep::obstacles::Obstacles;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::numbering::Numbering;
@@ -125,6 +126,8 @@ pub(crate) struct NodeState {
     pub activity: Arc<OwnActivity>,
     /// The node's certificate, if it has one. Set soon after the start.
     pub certificate: Arc<OnceLock<Arc<Credentials>>>,
+    /// What would keep the node from starting again.
+    pub obstacles: Obstacles,
 }
 
 impl NodeState {
@@ -188,10 +191,11 @@ impl NodeState {
             copies: Copies::default(),
             activity: Arc::default(),
             certificate: Arc::default(),
+            obstacles: Obstacles::default(),
         }
     }
 
-    /// In how many seconds the node's certificate expires (negative: it has expired). `None`: it has none.
+    /// In how many seconds the first certificate of the node's chain expires (negative: it has expired). `None`: it has none.
     #[must_use]
     pub(crate) fn certificate_expires_s(&self) -> Option<i64> {
         let seconds = |at: Millis| i64::try_from(at / 1000).unwrap_or(i64::MAX);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::node::ServerError;
 use quorate_base::NodeId;
-use quorate_config::Config;
+use quorate_config::{Config, NodeSection};
 use quorate_host::look_up;
 
 /// The config with IP addresses in place of the host names in this node's own addresses.
@@ -19,14 +19,8 @@ pub(crate) async fn with_ip_addresses(config: Arc<Config>, id: NodeId) -> Result
         return Ok(config);
     };
     section.announce_names();
+    look_up_names(section).await?;
     for (what, name, address) in section.names() {
-        let found = look_up(name).await;
-        let found = found.map_err(|source| ServerError::Bind {
-            what,
-            address: *address,
-            source,
-        })?;
-        *address = found[0];
         if what == "peer" && config.nodes.len() > 1 && is_hidden(name, *address) {
             tracing::warn!(
                 "other machines can't reach this node: here, {name} is {address}. Remove that from /etc/hosts, or give the IP address in \
@@ -35,6 +29,20 @@ pub(crate) async fn with_ip_addresses(config: Arc<Config>, id: NodeId) -> Result
         }
     }
     Ok(Arc::new(changed))
+}
+
+/// Gives the host names in a node's addresses their IP addresses.
+pub(super) async fn look_up_names(section: &mut NodeSection) -> Result<(), ServerError> {
+    for (what, name, address) in section.names() {
+        let found = look_up(name).await;
+        let found = found.map_err(|source| ServerError::Bind {
+            what,
+            address: *address,
+            source,
+        })?;
+        *address = found[0];
+    }
+    Ok(())
 }
 
 /// Whether a name that other machines know means only this machine here. Debian's installer sets up `/etc/hosts` like that.

@@ -2,6 +2,7 @@
 
 mod accept;
 mod admin;
+mod checks;
 mod exposed;
 mod listening;
 mod metrics;
@@ -14,5 +15,6 @@ mod starting;
 mod stopping;
 mod threads;
 
+pub use checks::{NextStart, check_files};
 pub use node::{Server, ServerError, ServerOptions, serve};
 pub use security::Security;

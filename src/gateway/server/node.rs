@@ -216,7 +216,7 @@ pub fn serve(
     })
 }
 
-async fn bind(
+pub(super) async fn bind(
     network: &dyn Network,
     what: &'static str,
     address: SocketAddr,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc;
 
+use super::next::CheckConfig;
 use quorate_host::{
     BusyTime, Clock, LookAtMemory, Network, Tcp, Uptime, system_busy_time, system_clock, system_memory,
     system_uptime,
@@ -25,6 +26,8 @@ pub struct Env {
     pub start_flusher: Arc<StartFlusher>,
     pub look_at_memory: LookAtMemory,
     pub busy_time: BusyTime,
+    /// `None`: the configuration isn't read from anything that can change.
+    pub check_config: Option<Arc<CheckConfig>>,
 }
 
 impl Env {
@@ -40,6 +43,7 @@ impl Env {
             start_flusher: Arc::new(flusher_thread),
             look_at_memory: system_memory(Path::new("/")),
             busy_time: system_busy_time(),
+            check_config: None,
         }
     }
 }

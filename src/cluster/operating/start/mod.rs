@@ -10,6 +10,7 @@ mod halting;
 mod inheriting;
 pub(crate) mod join;
 mod late;
+pub(crate) mod next;
 mod opened;
 mod refills;
 mod repair;
@@ -254,7 +255,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         phase,
     } = open_or_repair(&env, &config, id, &links, &mut listener, options.reading).await?;
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
-    let last = first_map(&store, &config, id).await?;
+    let mut last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
     if let Some(identity) = &known {
         // After a repair the links run, and the node might hear itself.
@@ -272,11 +273,9 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let _ = options.joining.set(links.clone());
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref(), &callers).await?;
     let (given, config) = (Arc::clone(&config), as_created(config, &identity));
-    let mut last = if last.epoch == 0 && config != given {
-        first_map(&store, &config, id).await?
-    } else {
-        last
-    };
+    if last.epoch == 0 && config != given {
+        last = first_map(&store, &config, id).await?;
+    }
     if known.is_none() {
         links.fix_layout(&identity.layout);
         refills::recall(&store, &links, &identity).await?;
@@ -302,6 +301,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     drop(verified);
     explain_fixed_shards(&given, &node);
     watch_disk_and_health(&node, journal);
+    next::watch(&node, &store, &replicas, env.check_config);
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer).await;
     tasks::change_map_after(&node, pending, store.clone());

@@ -12,16 +12,12 @@ use crate::operating::joining::remembered::{Phase, last_map, last_phase, last_re
 use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
+use quorate_machine::map::ClusterMap;
 use quorate_storage::{ASIDE, COPIES, Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store, Tell};
 
 /// Opens the snapshots, and returns claims on the current ones.
 fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
-    let current = |group| {
-        journal
-            .with(group, |log| log.snapshot.clone())
-            .map(|(name, _)| name)
-    };
-    let current: Vec<String> = journal.groups().into_iter().filter_map(current).collect();
+    let current = journal.current_snapshots();
     let snapshots = Snapshots::open(disk, &current)?;
     let claims = current.iter().map(|name| snapshots.claim(name)).collect();
     Ok((snapshots, claims))
@@ -49,9 +45,14 @@ pub(super) fn check_records(store: &Store) -> io::Result<()> {
     read.and_then(|_| last_refills(store, 0)).map(drop)
 }
 
+/// Fails if a data directory with this identity is that of another node, or of another layout.
+pub(super) fn check_identity(identity: &Identity, config: &Config, id: NodeId) -> Result<(), IdentityError> {
+    let adapted = config.adapted_to(&identity.layout);
+    identity.check(id, &adapted.as_ref().unwrap_or(config).layout())
+}
+
 /// Fails if a voter lacks its watermark. Without it, a journal that has lost its end, or is gone altogether, would count as complete.
-fn check_watermark(store: &Store, identity: &Identity) -> io::Result<()> {
-    let map = last_map(store)?.unwrap_or_default();
+pub(super) fn check_watermark(store: &Store, identity: &Identity, map: &ClusterMap) -> io::Result<()> {
     let votes = !identity.refilling
         && map
             .groups
@@ -110,12 +111,8 @@ impl Opened {
         let storage = |e: io::Error| failure(&e, format!("{place}: {e}"));
         let store = open_or_begin_anew(&disk).map_err(|e| failure(&e, e.to_string()))?;
         // A wrong identity is refused before the node contacts a peer.
-        let known = match Identity::load(&store, id, &config.layout()) {
-            Err(IdentityError::Layout { found, .. }) if config.adapted_to(&found).is_some() => {
-                Identity::load(&store, id, &found)
-            }
-            loaded => loaded,
-        };
+        let checked = |found: Identity| check_identity(&found, config, id).map(|()| found);
+        let known = Identity::find(&store).and_then(|found| found.map(checked).transpose());
         let known = store.refuse_copy().and(known).map_err(|source| match source {
             IdentityError::Io(e) => storage(e),
             source => StartError::Identity {
@@ -125,7 +122,8 @@ impl Opened {
         })?;
         check_records(&store).map_err(storage)?;
         if let Some(identity) = &known {
-            check_watermark(&store, identity).map_err(storage)?;
+            let map = last_map(&store).map_err(storage)?.unwrap_or_default();
+            check_watermark(&store, identity, &map).map_err(storage)?;
         }
         let journal = Journal::open_with(store.clone(), env.start_flusher.as_ref(), tell);
         let journal = journal.map_err(storage)?;

@@ -200,7 +200,7 @@ pub(super) fn start_tasks(
     let coverage = inner.node_state.coverage.clone();
     quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
-    start_checks(node);
+    start_checks(node, replicas);
 }
 
 fn serve_replicas(replicas: &Replicas, late: Vec<Late>, fatal: &watch::Sender<Option<String>>) {
@@ -260,7 +260,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
     quorate_host::spawn(report::keep_fresh(node.clone()));
 }
 
-fn start_checks(node: &Node) {
+fn start_checks(node: &Node, replicas: &Replicas) {
     let inner = &node.inner;
     let digests = Digests {
         me: inner.id,
@@ -274,6 +274,7 @@ fn start_checks(node: &Node) {
         let every = Duration::from_millis(inner.config.timeouts.scrub_ms);
         quorate_host::spawn(crate::operating::upkeep::scrubbing::run(
             Arc::clone(&inner.groups),
+            replicas.journal.files().clone(),
             every,
         ));
     }

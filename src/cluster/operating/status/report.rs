@@ -49,7 +49,7 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
         replaying: own_absences(node, false),
         slow: state.health.delays.slowness(&linked),
         unread_replies: state.unread_replies.load(Ordering::Relaxed),
-        start_obstacles: Vec::new(),
+        start_obstacles: state.obstacles.all(),
         archive: None,
         connected: Some(linked),
     });

@@ -13,6 +13,7 @@ pub(crate) mod leaders;
 pub(crate) mod loads;
 pub(crate) mod members;
 pub(crate) mod moving;
+pub(crate) mod obstacles;
 pub(crate) mod outage;
 pub(crate) mod planning;
 pub(crate) mod rules;
