@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use clap::Args;
 use quorate::config::TlsSection;
 use quorate::host::system_clock;
-use quorate::host::tls::{Authority, Issued};
+use quorate::host::tls::{Authority, Issued, hosts_in};
 
 use super::out;
 
@@ -21,9 +21,11 @@ const AUTHORITY: &str = "authority";
 pub struct CertificateOptions {
     /// Name in the certificate, and of its files: NAME.pem and NAME.key.
     ///
-    /// Existing files are replaced, which renews a certificate. Running nodes reload theirs automatically.
+    /// Existing files are replaced, which renews a certificate. It keeps its hosts. Running nodes reload theirs automatically.
     name: String,
-    /// For a node certificate: its host names and IP addresses, separated by commas. Without any, issues a client certificate.
+    /// For a node certificate: its host names and IP addresses, separated by commas. They are added to those that it has.
+    ///
+    /// A new certificate without any is for a client.
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     hosts: Vec<String>,
     /// Directory with authority.pem and authority.key, and for the new files.
@@ -70,13 +72,38 @@ fn issue(options: &CertificateOptions) -> Result<(), String> {
     let authority = Authority::from_pem(&read("pem")?, &read("key")?)
         .map_err(|why| format!("the CA in {} can't be used: {why}", dir.display()))?;
     let now = system_clock()();
+    let hosts = [earlier_hosts(&dir.join(format!("{name}.pem")))?, hosts.clone()].concat();
     let issued = if hosts.is_empty() {
+        if name
+            .strip_prefix("node-")
+            .is_some_and(|id| id.parse::<u64>().is_ok())
+        {
+            return Err(format!(
+                "{name} is the name of a node's certificate, and {} has none to take its hosts from. Name them with --hosts",
+                dir.display()
+            ));
+        }
         authority.for_client(name, now)?
     } else {
         let hosts: Vec<&str> = hosts.iter().map(String::as_str).collect();
         authority.for_node(name, &hosts, &TlsSection::default().node_name, now)?
     };
     write(dir, &files(name, issued))
+}
+
+/// The hosts of the certificate that is renewed, among them the name by which nodes recognise each other. None for a client's.
+fn earlier_hosts(file: &Path) -> Result<Vec<String>, String> {
+    let hosts = match fs::read(file) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(e) => Err(e.to_string()),
+        Ok(text) => hosts_in(&text),
+    };
+    hosts.map_err(|why| {
+        format!(
+            "cannot read the hosts of {}: {why}. Delete it to issue a new certificate, for a node with --hosts",
+            file.display()
+        )
+    })
 }
 
 fn files(name: &str, issued: Issued) -> Files {
@@ -147,6 +174,8 @@ fn write_one(dir: &Path, file: &Path, text: &str) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use quorate::host::tls::{ClientCertificates, Credentials, NodeFiles};
+
     use super::*;
 
     #[test]
@@ -173,5 +202,48 @@ mod tests {
         assert_ne!(fs::read(&certificate).expect("it was written"), before);
         assert_eq!(issue(&options("ann", &[])), Ok(()));
         assert!(issue(&options("../ann", &[])).is_err() && issue(&options("authority", &[])).is_err());
+    }
+
+    #[test]
+    fn a_renewed_certificate_keeps_its_hosts_or_is_refused() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let file = |name: &str| dir.path().join(name);
+        let renew = |name: &str, hosts: &[&str]| {
+            let hosts = hosts.iter().map(|host| (*host).into()).collect();
+            issue(&CertificateOptions {
+                name: name.into(),
+                hosts,
+                dir: dir.path().into(),
+            })?;
+            earlier_hosts(&file(&format!("{name}.pem"))).map(|hosts| hosts.join(" "))
+        };
+        let made = for_cluster(&["db1".into()], 1).expect("they are made");
+        write(dir.path(), &made).expect("they are written");
+        let first = "db1 localhost 127.0.0.1 ::1 quorate-node";
+        assert_eq!(renew("node-1", &[]), Ok(first.into()));
+        assert_eq!(renew("node-1", &["10.0.0.1"]), Ok(format!("{first} 10.0.0.1")));
+        assert_eq!(
+            [renew("ann", &[]), renew("ann", &[])],
+            [Ok(String::new()), Ok(String::new())]
+        );
+        assert!(renew("node-2", &[]).is_err_and(|why| why.contains("--hosts")));
+        fs::write(file("node-1.pem"), "torn").expect("it can be written");
+        assert!(renew("node-1", &["db1"]).is_err_and(|why| why.contains("node-1.pem")));
+
+        // While the authority is replaced, its file has two certificates.
+        let other = Authority::new("other", 0).expect("it is made");
+        fs::write(file("authority.key"), other.key()).expect("it can be written");
+        assert!(renew("ann", &[]).is_err_and(|why| why.contains("belongs to its key")));
+        fs::write(file("authority.pem"), made[1].1.clone() + other.certificate()).expect("it can be written");
+        assert!(renew("node-3", &["db3"]).is_ok());
+        let loaded = Credentials::load(NodeFiles {
+            certificate: file("node-3.pem"),
+            key: file("node-3.key"),
+            authority: Some(file("authority.pem")),
+            clients: ClientCertificates::Off,
+            node_name: None,
+        });
+        let issuer = loaded.expect("it is usable").expiring_issuer();
+        assert!(issuer.is_some_and(|issuer| issuer.contains("\"other\"")));
     }
 }

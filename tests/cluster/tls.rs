@@ -11,6 +11,7 @@ use quorate::host::system_clock;
 use quorate::host::tls::Authority;
 use redis::{ClientTlsConfig, Commands, Connection, RedisResult, TlsCertificates};
 
+use super::lone::Lone;
 use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, free_port};
 use test_support::proxy::Proxy;
@@ -264,4 +265,27 @@ fn a_running_cluster_gets_a_secret_that_keeps_strangers_out() {
             "a stranger learns only that there is a secret"
         );
     }
+}
+
+#[test]
+fn an_authority_that_expires_before_the_certificate_is_named() {
+    let mut node = Lone::prepare();
+    // It has ten of its days left.
+    node.certify(&Authority::new("old", system_clock()() - 3640 * DAY).expect("it is made"));
+    node.start().expect("it starts");
+    let status = node.status();
+    assert_eq!(
+        status["certificate_expires_s"]
+            .as_u64()
+            .map(|left| left.div_ceil(86_400)),
+        Some(10)
+    );
+    let named = "the authority \"old\" in authority.pem";
+    assert_eq!(status["expiring_certificate"], named);
+    let warns = || {
+        node.said()
+            .contains(&format!("{named}, which expires on"))
+            .then_some(())
+    };
+    eventually("the log warns", RENEWED, warns);
 }

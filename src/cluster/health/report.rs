@@ -32,7 +32,7 @@ pub struct Report {
     pub clock_off_s: Option<i64>,
     /// How many seconds replicated time is ahead of the clocks, if that is more than their skew may be.
     pub log_time_ahead_s: Option<u64>,
-    /// In how many seconds its certificate expires (negative: it has expired). `None`: it has none.
+    /// In how many seconds the first certificate of its chain expires (negative: it has expired). `None`: it has none.
     pub certificate_expires_s: Option<i64>,
     /// Names that certificate, if it is a CA's.
     pub expiring_certificate: Option<String>,

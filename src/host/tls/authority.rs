@@ -4,6 +4,9 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
     KeyPair, KeyUsagePurpose,
 };
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
 use quorate_base::Millis;
@@ -59,14 +62,22 @@ impl Authority {
         })
     }
 
-    /// An authority that was made before.
+    /// An authority that was made before. While it replaces another one, `certificate` has both, in any order.
     ///
     /// # Errors
     /// What is wrong with its certificate or key.
     pub fn from_pem(certificate: &str, key: &str) -> Result<Authority, String> {
         let key = KeyPair::from_pem(key).map_err(|e| e.to_string())?;
+        let has_key = |der: &CertificateDer<'_>| {
+            let parsed = parse_x509_certificate(der);
+            parsed.is_ok_and(|(_, one)| *one.public_key().subject_public_key.data == *key.public_key_raw())
+        };
+        let own = CertificateDer::pem_slice_iter(certificate.as_bytes())
+            .flatten()
+            .find(has_key);
+        let own = own.ok_or("none of its certificates belongs to its key")?;
         Ok(Authority {
-            issuer: Issuer::from_ca_cert_pem(certificate, key).map_err(|e| e.to_string())?,
+            issuer: Issuer::from_ca_cert_der(&own, key).map_err(|e| e.to_string())?,
             certificate: certificate.into(),
         })
     }

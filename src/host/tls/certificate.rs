@@ -1,5 +1,11 @@
 //! What a certificate says.
 
+use std::net::IpAddr;
+
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::time::ASN1Time;
 
@@ -35,15 +41,42 @@ impl Certificate {
     /// Reads a certificate in its binary form (DER). `None` if it is damaged.
     pub(crate) fn read(der: &[u8]) -> Option<Certificate> {
         let (_, certificate) = parse_x509_certificate(der).ok()?;
+        Some(Certificate::of(&certificate))
+    }
+
+    pub(super) fn of(certificate: &X509Certificate<'_>) -> Certificate {
         let name = certificate.subject().iter_common_name().next();
         let name = name.and_then(|name| name.as_str().ok()).map(String::from);
         let validity = certificate.validity();
-        Some(Certificate {
+        Certificate {
             name,
             valid_from: validity.not_before.into(),
             valid_until: validity.not_after.into(),
-        })
+        }
     }
+}
+
+/// The host names and IP addresses in the first certificate of a PEM file.
+///
+/// # Errors
+/// There is no certificate, or it is corrupt.
+pub fn hosts_in(pem: &[u8]) -> Result<Vec<String>, String> {
+    let der = CertificateDer::from_pem_slice(pem).map_err(|e| e.to_string())?;
+    let (_, certificate) = parse_x509_certificate(&der).map_err(|e| e.to_string())?;
+    let names = certificate
+        .subject_alternative_name()
+        .map_err(|e| e.to_string())?;
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(host) => Some(host.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    };
+    let names = names.iter().flat_map(|names| &names.value.general_names);
+    Ok(names.filter_map(host).collect())
 }
 
 #[cfg(test)]

@@ -11,7 +11,8 @@ use rustls::server::{NoServerSessionStorage, ParsedCertificate, WebPkiClientVeri
 use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, Error, RootCertStore, ServerConfig};
 
-use super::certificate::Certificate;
+use super::certificate::{Certificate, Moment};
+use super::chain::{Issuer, expiring_issuer};
 use super::material::{FileError, Own, authorities, read};
 use super::nodes::OnlyNodes;
 use super::{connector, provider};
@@ -53,8 +54,17 @@ pub struct Credentials {
 struct Current {
     contents: Contents,
     certificate: Certificate,
+    /// The authority above it that expires first, if that is earlier.
+    expiring: Option<Issuer>,
     for_clients: Arc<ServerConfig>,
     for_nodes: Option<BetweenNodes>,
+}
+
+impl Current {
+    fn valid_until(&self) -> &Moment {
+        let issuer = self.expiring.as_ref();
+        issuer.map_or(&self.certificate.valid_until, |issuer| &issuer.valid_until)
+    }
 }
 
 #[derive(PartialEq, Eq)]
@@ -126,7 +136,10 @@ impl NodeFiles {
             Some(name) => Some(self.between_nodes(name, &self.roots(&contents)?, &own)?),
             None => None,
         };
+        let mut chain = vec![(self.certificate.as_path(), contents.certificate.as_slice())];
+        chain.extend(self.authority.as_deref().zip(contents.authority.as_deref()));
         Ok(Current {
+            expiring: expiring_issuer(&chain),
             contents,
             for_clients: for_clients.map_err(unusable)?,
             for_nodes,
@@ -196,10 +209,16 @@ impl Credentials {
         })
     }
 
-    /// When the node's certificate expires.
+    /// When the first certificate of the node's chain expires.
     #[must_use]
     pub fn valid_until(&self) -> Millis {
-        self.now.read().certificate.valid_until.at
+        self.now.read().valid_until().at
+    }
+
+    /// Names the certificate that expires first, unless it is the node's own.
+    #[must_use]
+    pub fn expiring_issuer(&self) -> Option<String> {
+        self.now.read().expiring.as_ref().map(ToString::to_string)
     }
 
     pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
@@ -218,7 +237,7 @@ impl Renewable for Credentials {
             return Ok(None);
         }
         let new = self.files.use_contents(contents)?;
-        let until = new.certificate.valid_until.day.clone();
+        let until = new.valid_until().day.clone();
         *self.now.write() = new;
         let file = self.files.certificate.display();
         Ok(Some(format!(
@@ -228,9 +247,18 @@ impl Renewable for Credentials {
 
     fn warning(&self, now: Millis) -> Option<String> {
         let current = self.now.read();
-        let (from, until) = (&current.certificate.valid_from, &current.certificate.valid_until);
+        let (from, until) = (&current.certificate.valid_from, current.valid_until());
         let file = self.files.certificate.display();
-        let advice = "Replace it and its key; the node reloads them automatically";
+        let (what, advice) = match &current.expiring {
+            None => (
+                format!("{file}:"),
+                "Replace it and its key; the node reloads them automatically",
+            ),
+            Some(issuer) => (
+                format!("{file}: depends on {issuer}, which"),
+                "Renew or replace that authority (docs/tls.md); the node reloads the files automatically",
+            ),
+        };
         if now < from.at {
             return Some(format!(
                 "{file}: is valid only from {}. Is this machine's clock right?",
@@ -239,10 +267,10 @@ impl Renewable for Credentials {
         }
         if now >= until.at {
             return Some(format!(
-                "{file}: has expired on {}, and others refuse it. {advice}",
+                "{what} has expired on {}, and others refuse it. {advice}",
                 until.day
             ));
         }
-        (until.at - now < SOON).then(|| format!("{file}: expires on {}. {advice}", until.day))
+        (until.at - now < SOON).then(|| format!("{what} expires on {}. {advice}", until.day))
     }
 }

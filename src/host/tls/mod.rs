@@ -13,6 +13,8 @@ mod accepting;
 mod authority;
 #[cfg(feature = "server")]
 mod certificate;
+#[cfg(feature = "server")]
+mod chain;
 mod connector;
 #[cfg(feature = "server")]
 mod credentials;
@@ -32,6 +34,8 @@ use rustls::crypto::{CryptoProvider, ring};
 
 #[cfg(feature = "server")]
 pub use authority::{Authority, Issued};
+#[cfg(feature = "server")]
+pub use certificate::hosts_in;
 pub use connector::{Connector, TlsFiles};
 #[cfg(feature = "server")]
 pub use credentials::{ClientCertificates, Credentials, NodeFiles};

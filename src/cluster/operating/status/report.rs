@@ -43,7 +43,7 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
         clock_off_s: node.clock_off().map(|ms| ms / 1000),
         log_time_ahead_s: node.log_time_ahead().map(|ms| ms / 1000),
         certificate_expires_s: state.certificate_expires_s(),
-        expiring_certificate: None,
+        expiring_certificate: state.certificate.get().and_then(|all| all.expiring_issuer()),
         ignored_passwords: node.users().ignored_passwords(),
         halted: own_absences(node, true),
         replaying: own_absences(node, false),
