@@ -12,6 +12,7 @@
 
 mod abandoned;
 mod applications;
+mod archive_status;
 mod bad_starts;
 mod bank;
 mod batches;

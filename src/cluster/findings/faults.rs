@@ -232,7 +232,7 @@ fn of_archive(archive: &ArchiveStatus) -> Option<Fault> {
         return Some(Fault::ArchiveFails(why.clone()));
     }
     let days = archive.free.checked_div(archive.growth_per_day)? + 1;
-    (days <= ARCHIVE_DAYS).then_some(Fault::ArchiveLow(days))
+    (days <= ARCHIVE_DAYS && archive.growth_left > archive.free).then_some(Fault::ArchiveLow(days))
 }
 
 fn of_certificate(report: &Report) -> Option<Fault> {

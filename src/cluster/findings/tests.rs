@@ -85,11 +85,11 @@ type Breaks = fn(&mut Facts);
 fn whatever_takes_a_node_out_of_quorums_is_unsafe_and_keeps_the_others_running() {
     let all: [(&str, Breaks); 11] = [
         ("silent", |it| {
-            member(it, 3).contact = Contact::Silent("refused".into())
+            member(it, 3).contact = Contact::Silent("refused".into());
         }),
         ("silent", |it| member(it, 3).contact = Contact::Unresponsive),
         ("starting", |it| {
-            member(it, 3).contact = Contact::Starting("loading".into())
+            member(it, 3).contact = Contact::Starting("loading".into());
         }),
         ("isolated", |it| report(it, 3).connected = Some(Vec::new())),
         ("refilling", |it| report(it, 3).refilling = true),
@@ -97,10 +97,10 @@ fn whatever_takes_a_node_out_of_quorums_is_unsafe_and_keeps_the_others_running()
         ("replaying", |it| report(it, 3).replaying.push("replaying".into())),
         ("disk_full", |it| report(it, 3).disk.refuses = true),
         ("catching_up", |it| {
-            (report(it, 3).catching_up, report(it, 3).uptime_s) = (true, 60)
+            (report(it, 3).catching_up, report(it, 3).uptime_s) = (true, 60);
         }),
         ("disk_stalled", |it| {
-            sicken(it, 3, Cause::DiskStalled { ms: 9000 })
+            sicken(it, 3, Cause::DiskStalled { ms: 9000 });
         }),
         ("flapping", |it| sicken(it, 3, Cause::Flapping)),
     ];
@@ -246,7 +246,7 @@ fn what_runs_out_is_named_before_it_does() {
     };
     let memory = |protected, limit, machine| {
         causes(&|it| {
-            (it.memory.protected, it.memory.limit, it.memory.machine_limit) = (protected, limit, machine)
+            (it.memory.protected, it.memory.limit, it.memory.machine_limit) = (protected, limit, machine);
         })
     };
     let found = [
@@ -271,12 +271,13 @@ fn what_runs_out_is_named_before_it_does() {
             it.archive = Some(ArchiveStatus {
                 free,
                 growth_per_day,
+                growth_left: 25,
                 failure: None,
-            })
+            });
         })
     };
     assert_eq!(
-        [archive(30, 10), archive(29, 10), archive(1, 0)],
+        [archive(21, 7), archive(20, 7), archive(25, 20)],
         ["", "archive_low", ""]
     );
     let certificate = |days| causes(&|it| it.certificate_expires_s = Some(days * DAY_S));

@@ -84,14 +84,16 @@ pub struct DiskStatus {
     pub refuses: bool,
 }
 
-/// A node's archive of log entries.
+/// A node's archive of log entries. Its sizes are bytes, and all 0 if it has failed before it could be measured.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ArchiveStatus {
-    /// Free bytes of its disk.
+    /// What its disk has free, without the part that the archive leaves alone.
     pub free: u64,
-    /// The bytes by which it is expected to grow, less those that it deletes.
+    /// Its net growth in the next day, if writes go on as in the last one.
     pub growth_per_day: u64,
+    /// Its growth until it deletes as much as it writes. It runs out of space only if this is more than `free`.
+    pub growth_left: u64,
     /// Why it can't be written.
     pub failure: Option<String>,
 }

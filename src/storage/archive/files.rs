@@ -40,7 +40,7 @@ pub struct LogFile {
     pub begin: Millis,
     pub path: PathBuf,
     /// Its size when it was found. A reader stops there, although a node may go on writing.
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 /// These groups had no committed log entries after these indexes when the clocks of their leaders showed `time`. Without this, a replay

@@ -11,6 +11,7 @@
 //! (`replay/`) takes each entry once, by its index.
 
 mod files;
+mod outlook;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,6 +25,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 pub use files::{ArchiveFiles, ArchivedEntries, ArchivedEntry, LogEnds, LogFile, StateFile, files_in};
+pub use outlook::Outlook;
 
 use self::writer::{Item, Writer};
 use quorate_base::bounds::{ARCHIVE_QUEUE_BYTES_MAX, ARCHIVE_QUEUE_MAX};
@@ -59,6 +61,7 @@ pub struct Archive {
     queue: SyncSender<Item>,
     known: Arc<Known>,
     folders: Arc<[PathBuf; 3]>,
+    days: u32,
     now: Now,
 }
 
@@ -87,6 +90,11 @@ struct Known {
     lost: Count,
     /// Whether operators know that there are gaps.
     is_told: AtomicBool,
+    /// Why the writer has failed, until it has synced a file again.
+    log_failure: Mutex<Option<String>>,
+    /// The last failure of any kind, until no gap is left.
+    gap_cause: Mutex<Option<String>>,
+    outlook: Mutex<Option<Outlook>>,
 }
 
 /// What the archive has of a group.
@@ -121,6 +129,7 @@ impl Known {
     }
 
     fn note_failure(&self, dir: &Path, error: &io::Error) {
+        *self.gap_cause.lock() = Some(error.to_string());
         if !self.is_told.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 "the archive {} has a gap: {error}. The node keeps running and will retry. Until then, this archive can't be used for point-in-time restore past the gap",
@@ -168,6 +177,7 @@ impl Archive {
             queue,
             known,
             folders: Arc::new(folders),
+            days,
             now,
         })
     }
@@ -223,12 +233,42 @@ impl Archive {
                 (kept.last, kept.gap) = (Some(index), kept.gap.max(Some(index)));
             }
         }
-        let synced = self.known.synced.load(Ordering::Relaxed);
-        if (self.now)().abs_diff(synced) > STALLED_MS {
+        if self.is_stalled() {
             return Vec::new();
         }
         let is_whole = |group: &u32| groups.get(group).is_none_or(|kept| kept.gap.is_none());
         applied.keys().copied().filter(is_whole).collect()
+    }
+
+    fn is_stalled(&self) -> bool {
+        (self.now)().abs_diff(self.known.synced.load(Ordering::Relaxed)) > STALLED_MS
+    }
+
+    /// Why the archive can't be written now, or has a gap that a failure has left. Never waits.
+    #[must_use]
+    pub fn failure(&self) -> Option<String> {
+        let of_log = self.known.log_failure.lock().clone();
+        let stalled = || self.is_stalled().then(|| "its disk doesn't answer".to_owned());
+        let has_gap = self.figures().gaps > 0;
+        let of_gap = || self.known.gap_cause.lock().clone().filter(|_| has_gap);
+        let why = of_log.or_else(stalled).or_else(of_gap)?;
+        Some(format!("{}: {why}", self.folders[0].display()))
+    }
+
+    /// Brings [`Archive::outlook`] up to date. Lists the archive's files.
+    ///
+    /// # Errors
+    /// Those of the disk. The last outlook stays.
+    pub fn measure(&self) -> io::Result<()> {
+        let outlook = outlook::of(&self.folders[2], (self.now)(), self.days.into())?;
+        *self.known.outlook.lock() = Some(outlook);
+        Ok(())
+    }
+
+    /// `None` until the archive was measured. Never waits.
+    #[must_use]
+    pub fn outlook(&self) -> Option<Outlook> {
+        *self.known.outlook.lock()
     }
 
     /// Whether the state of a group has to be written: after the node's start, once a day, and after a gap.
@@ -270,6 +310,7 @@ impl Archive {
         kept.gap = kept.gap.filter(|gap| *gap > index);
         let is_whole = groups.values().all(|kept| kept.gap.is_none());
         if is_whole && self.known.is_told.swap(false, Ordering::Relaxed) {
+            *self.known.gap_cause.lock() = None;
             tracing::info!(
                 "the archive works again: moments from 20 seconds after now can be restored from it"
             );

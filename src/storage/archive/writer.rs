@@ -24,6 +24,8 @@ const FILE_BYTES: u64 = 1 << 30;
 const REST_MS: Millis = 10_000;
 /// Free space that the archive leaves on its disk.
 const LEFT_FREE_BYTES: u64 = 256 << 20;
+/// Files are kept for so many days longer than moments can be restored; see [`delete_old`].
+pub(super) const SPARE_DAYS: u64 = 2;
 
 /// What the writer gets.
 pub(super) enum Item {
@@ -165,6 +167,7 @@ impl Writer {
         match synced.and_then(|()| check_space(&self.folders[2])) {
             Ok(()) => {
                 open.unsynced.clear();
+                *self.known.log_failure.lock() = None;
                 self.known.synced.store(now, Ordering::Relaxed);
             }
             Err(e) => self.fail(&e),
@@ -177,13 +180,22 @@ impl Writer {
         for (group, index) in self.open.take().into_iter().flat_map(|open| open.unsynced) {
             self.known.lose(group, index);
         }
+        *self.known.log_failure.lock() = Some(error.to_string());
         self.known.note_failure(&self.folders[0], error);
     }
 }
 
-pub(super) fn check_space(folder: &Path) -> io::Result<()> {
+/// The bytes that the archive may still write.
+pub(super) fn room_in(folder: &Path) -> io::Result<u64> {
     let found = rustix::fs::statvfs(folder)?;
-    if found.f_bavail.saturating_mul(found.f_frsize) < LEFT_FREE_BYTES {
+    Ok(found
+        .f_bavail
+        .saturating_mul(found.f_frsize)
+        .saturating_sub(LEFT_FREE_BYTES))
+}
+
+pub(super) fn check_space(folder: &Path) -> io::Result<()> {
+    if room_in(folder)? == 0 {
         return Err(io::Error::new(
             io::ErrorKind::StorageFull,
             "its disk is nearly full",
@@ -254,7 +266,7 @@ pub(super) fn delete_old(folder: &Path, now: Millis, days: u64, replicas: &BTree
     let limit = replicas
         .iter()
         .filter_map(base)
-        .fold(now.saturating_sub((days + 2) * DAY_MS), Millis::min);
+        .fold(now.saturating_sub((days + SPARE_DAYS) * DAY_MS), Millis::min);
     // A file has entries until the next one begins.
     let kept = found
         .logs

@@ -4,11 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::health::{DiskStatus, MemoryStatus, Report};
+use crate::health::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
 use crate::node::Node;
 use quorate_base::{Mutant, mutant};
 use quorate_host::until_beat;
 use quorate_machine::Rules;
+use quorate_storage::archive::Outlook;
 
 /// As often as peers ask for it.
 const EVERY: Duration = Duration::from_millis(500);
@@ -50,7 +51,7 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
         slow: state.health.delays.slowness(&linked),
         unread_replies: state.unread_replies.load(Ordering::Relaxed),
         start_obstacles: state.obstacles.all(),
-        archive: None,
+        archive: archive_status(node),
         connected: Some(linked),
     });
     state.health.set_report(Arc::clone(&report));
@@ -68,6 +69,21 @@ pub fn note_unread_replies(node: &Node, bytes: usize) {
     node.node_state()
         .unread_replies
         .store(bytes as u64, Ordering::Relaxed);
+}
+
+fn archive_status(node: &Node) -> Option<ArchiveStatus> {
+    let groups = node.local_groups();
+    let archive = groups.first()?.archive()?;
+    let failure = archive.failure();
+    let outlook = archive
+        .outlook()
+        .or(failure.as_ref().map(|_| Outlook::default()))?;
+    Some(ArchiveStatus {
+        free: outlook.free,
+        growth_per_day: outlook.growth_per_day,
+        growth_left: outlook.growth_left,
+        failure,
+    })
 }
 
 fn own_absences(node: &Node, halted: bool) -> Vec<String> {

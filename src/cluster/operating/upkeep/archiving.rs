@@ -1,5 +1,5 @@
 //! Gives the node's archive what it needs besides the log entries, which get there by themselves: the states of the groups here, and where
-//! the logs of idle groups end.
+//! the logs of idle groups end. Also has it measure its space.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,11 +13,12 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::LogEnd;
 use crate::rpc::router::Router;
 use quorate_base::GroupId;
-use quorate_host::until_beat;
+use quorate_host::{Urgency, background, until_beat};
 use quorate_raft::Group;
 use quorate_storage::archive::{Archive, LogEnds};
 
 const EVERY: Duration = Duration::from_secs(1);
+const MEASURE_EVERY: Duration = Duration::from_secs(10);
 
 /// Runs until the node stops.
 pub(crate) async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBool>) {
@@ -35,7 +36,19 @@ pub(crate) async fn run(archive: Archive, router: Router, stopping: Arc<AtomicBo
             sleep_until(next).await;
         }
     };
-    tokio::join!(states, ends);
+    let space = async {
+        while runs() {
+            // Its folder is made with its first file.
+            let pause = archive.outlook().map_or(EVERY, |_| MEASURE_EVERY);
+            sleep(until_beat(pause)).await;
+            let archive = archive.clone();
+            // If the archive is unusable, its writer says so.
+            if let Err(e) = background("quorate-measure", Urgency::Lower, move || archive.measure()).await {
+                tracing::debug!("cannot measure the archive: {e}");
+            }
+        }
+    };
+    tokio::join!(states, ends, space);
 }
 
 async fn write_states(router: &Router) {
