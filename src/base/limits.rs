@@ -198,10 +198,16 @@ pub const CONNECTIONS_MAX: usize = 10_000;
 pub const LISTEN_BACKLOG: u32 = 4096;
 /// The lowest value of [`CHECKS_MAX`](crate::bounds::CHECKS_MAX), however few files the process may open.
 pub const CHECKS_MIN: usize = 16;
-/// File descriptors of a node that are reserved for its journal, snapshots, peers and admin port.
-pub const FILES_RESERVED: usize = 128;
+/// Connections beyond a node's limit that operators can use.
+pub const CONNECTIONS_RESERVED: usize = 8;
+/// Connections beyond a node's limit whose first requests it reads at a time, to tell operators from applications.
+pub const CONNECTIONS_SCREENED: usize = 128;
+/// File descriptors of a node that are reserved for its journal, snapshots, peers, admin port and operators.
+pub const FILES_RESERVED: usize = 160;
 /// File descriptors that must stay free after a new client connects.
-pub const FILES_LEFT_BY_CLIENTS: usize = 64;
+pub const FILES_LEFT_BY_CLIENTS: usize = 96;
+/// File descriptors that must stay free after a new connection to a client port that may be an operator's.
+pub const FILES_LEFT_BY_OPERATORS: usize = 56;
 /// File descriptors that must stay free after a new connection to the admin port.
 pub const FILES_LEFT_BY_ADMIN: usize = 48;
 /// File descriptors that must stay free after a new connection to the peer port. Storage needs about ten.
@@ -219,7 +225,9 @@ const _: () = assert!(TXN_BYTES_MAX + WATCHED_BYTES_MAX + WATCHED_KEYS_MAX * 32 
 const _: () = assert!(2 * WORK_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + BATCH_BYTES_MAX < ENTRY_BYTES_MAX);
 const _: () = assert!(REPLIES_BYTES_MAX + PIPELINE_REPLIES_BYTES < FRAME_BYTES_MAX);
-const _: () = assert!(FILES_RESERVED > FILES_LEFT_BY_CLIENTS && FILES_LEFT_BY_CLIENTS > FILES_LEFT_BY_ADMIN);
+const _: () =
+    assert!(FILES_RESERVED > FILES_LEFT_BY_CLIENTS && FILES_LEFT_BY_CLIENTS > FILES_LEFT_BY_OPERATORS);
+const _: () = assert!(FILES_LEFT_BY_OPERATORS > FILES_LEFT_BY_ADMIN);
 const _: () = assert!(FILES_LEFT_BY_ADMIN > FILES_LEFT_BY_PEERS);
 // A nearly full page may get one more key and value.
 const _: () = assert!(SCAN_PAGE_BYTES_MAX + BULK_BYTES_MAX + KEY_BYTES_MAX < REPLIES_BYTES_MAX);

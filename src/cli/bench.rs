@@ -148,7 +148,7 @@ pub fn run(options: &BenchOptions) -> ExitCode {
         Err(code) => return code,
     };
     let mut nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
+        Ok(nodes) => nodes.for_application(),
         Err(code) => return code,
     };
     if options.nodes.is_default() {

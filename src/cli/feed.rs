@@ -104,7 +104,7 @@ pub fn run(options: &FeedOptions) -> ExitCode {
         Err(code) => return code,
     };
     let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
+        Ok(nodes) => nodes.for_application(),
         Err(code) => return code,
     };
     runtime.block_on(async {

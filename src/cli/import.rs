@@ -151,7 +151,7 @@ impl ImportOptions {
 
 pub fn run(options: &ImportOptions) -> ExitCode {
     let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
+        Ok(nodes) => nodes.for_application(),
         Err(code) => return code,
     };
     let from = match options.source() {

@@ -90,7 +90,7 @@ impl NodeOptions {
             .filter(|_| !self.addresses.has_certificate());
         let in_config = in_config.map(|password| Credentials::new("default", password.reveal()));
         Ok(Nodes {
-            identity: Arc::new(Identity::new(&way.addresses)),
+            identity: Arc::new(Identity::of_operator(&way.addresses)),
             addresses: way.addresses,
             ids: way.ids,
             name: self.cluster_name()?,
@@ -231,8 +231,16 @@ impl Nodes {
     /// The same nodes, in the cluster of whichever answers next.
     pub fn anew(&self) -> Nodes {
         Nodes {
-            identity: Arc::new(Identity::new(&self.addresses)),
+            identity: Arc::new(self.identity.anew(&self.addresses)),
             ..self.clone()
+        }
+    }
+
+    /// For a command with many or lasting connections, which must leave alone those that nodes reserve for operators.
+    pub fn for_application(self) -> Nodes {
+        Nodes {
+            identity: Arc::new(Identity::new(&self.addresses)),
+            ..self
         }
     }
 

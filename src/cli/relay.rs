@@ -110,7 +110,7 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
         url,
         name: options.name.clone(),
     };
-    let (nodes, runtime) = (options.nodes.nodes()?, super::runtime()?);
+    let (nodes, runtime) = (options.nodes.nodes()?.for_application(), super::runtime()?);
     require_ports(&nodes.addresses).map_err(|why| {
         out::error(why);
         ExitCode::from(2)

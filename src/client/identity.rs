@@ -31,6 +31,9 @@ const DECLINED: [&str; 5] = [
     "NOPROTO",
 ];
 
+/// The error of a node at its limit of connections.
+const TOO_MANY: &str = "ERR max number of clients reached";
+
 /// Which cluster is meant.
 pub struct Identity {
     /// The addresses that the program or its user has named.
@@ -38,6 +41,8 @@ pub struct Identity {
     id: Mutex<Option<String>>,
     /// Whether another cluster may take its place: see [`Identity::give_up`].
     is_replaceable: bool,
+    /// Whether connections may take the places that a node reserves for operators.
+    is_of_operator: bool,
     /// All nodes of the cluster answer `HELLO CLUSTER-ID`.
     all_tell: AtomicBool,
 }
@@ -52,7 +57,26 @@ impl Identity {
             given: given.to_vec(),
             id: Mutex::default(),
             is_replaceable: false,
+            is_of_operator: false,
             all_tell: AtomicBool::new(false),
+        }
+    }
+
+    /// For a tool that has to work while nodes are at their limit of connections.
+    #[must_use]
+    pub fn of_operator(given: &[String]) -> Identity {
+        Identity {
+            is_of_operator: true,
+            ..Identity::new(given)
+        }
+    }
+
+    /// For the same program, in the cluster of whichever node answers next.
+    #[must_use]
+    pub fn anew(&self, given: &[String]) -> Identity {
+        Identity {
+            is_of_operator: self.is_of_operator,
+            ..Identity::new(given)
         }
     }
 
@@ -141,13 +165,25 @@ impl Identity {
         })
     }
 
+    async fn ask_for_id(&self, stream: &mut Stream) -> io::Result<Option<String>> {
+        let hello = |word| Request::read("HELLO").arg(word);
+        match ask(stream, hello("CLUSTER-ID")).await {
+            Err(full) if self.is_of_operator && full.to_string().starts_with(TOO_MANY) => {
+                // Earlier releases have closed the connection by now. The first error says why.
+                ask(stream, hello("OPERATOR")).await.map_err(|_| full)?;
+                ask(stream, hello("CLUSTER-ID")).await
+            }
+            answer => answer,
+        }
+    }
+
     async fn verify(
         &self,
         stream: &mut Stream,
         is_given: bool,
         login: Option<&Credentials>,
     ) -> io::Result<()> {
-        if let Some(answer) = ask(stream, Request::read("HELLO").arg("CLUSTER-ID")).await? {
+        if let Some(answer) = self.ask_for_id(stream).await? {
             let mut words = answer.split(' ');
             if let Some(id) = words.next().filter(|id| id.len() == ID_DIGITS) {
                 self.compare(id)?;

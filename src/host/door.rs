@@ -5,7 +5,8 @@
 //!                └── too many at a time: the oldest one is given up
 //! ```
 //!
-//! So connections that never finish their check delay nobody, whatever their number.
+//! So connections that never finish their check delay nobody, whatever their number. Only at a client port, a flood of them does
+//! so by [`SPARED`] for each [`CHECKS_MAX`].
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
@@ -26,6 +27,8 @@ use quorate_base::limits::CHECKS_MIN;
 
 /// How long a check may take.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// At a client port, a check isn't given up for a newer one before this time.
+const SPARED: Duration = Duration::from_millis(500);
 /// Pause after an error while accepting a connection.
 const PAUSE: Duration = Duration::from_millis(100);
 /// Refusals are logged once in this time.
@@ -89,13 +92,22 @@ struct Checks {
 #[derive(Default)]
 struct UnderWay {
     next: u64,
-    tasks: BTreeMap<u64, AbortHandle>,
+    tasks: BTreeMap<u64, (Instant, AbortHandle)>,
+}
+
+/// A quarter of the descriptors, so that enough are left for those who have passed.
+fn checks_max() -> usize {
+    CHECKS_MAX.get().min(files::clients_max() / 4).max(CHECKS_MIN)
 }
 
 impl Checks {
     async fn run(self, listener: Listener) {
-        let mut failing = false;
+        let (mut failing, mut throttle) = (false, files::Throttle::default());
         loop {
+            if self.caller == Caller::Operator {
+                throttle.pass().await;
+                self.spare_young_checks().await;
+            }
             match listener.accept().await {
                 Ok((stream, from)) => {
                     failing = false;
@@ -119,12 +131,24 @@ impl Checks {
         }
     }
 
+    /// Waits while a further check would replace one that has only just begun. Otherwise clients that reconnect as fast as they can would
+    /// keep each other, and operators, from ever finishing a handshake.
+    async fn spare_young_checks(&self) {
+        let is_too_early = || {
+            let tasks = &self.under_way.lock().tasks;
+            let oldest = tasks.values().next().filter(|_| tasks.len() >= checks_max());
+            oldest.is_some_and(|(began, _)| began.elapsed() < SPARED)
+        };
+        while is_too_early() {
+            tokio::time::sleep(files::ROOM_POLL).await;
+        }
+    }
+
     fn begin(&self, stream: Stream, from: SocketAddr) {
-        // A quarter of the descriptors, so that enough are left for those who have passed.
-        let most = CHECKS_MAX.get().min(files::clients_max() / 4).max(CHECKS_MIN);
+        let most = checks_max();
         let mut under_way = self.under_way.lock();
         while under_way.tasks.len() >= most
-            && let Some((_, oldest)) = under_way.tasks.pop_first()
+            && let Some((_, (_, oldest))) = under_way.tasks.pop_first()
         {
             CHECKS_MAX.note_reached();
             oldest.abort();
@@ -137,7 +161,9 @@ impl Checks {
             checks.under_way.lock().tasks.remove(&number);
         });
         // Still locked, so the task can't have removed itself yet.
-        under_way.tasks.insert(number, task.abort_handle());
+        under_way
+            .tasks
+            .insert(number, (Instant::now(), task.abort_handle()));
     }
 
     async fn check(&self, stream: Stream, from: SocketAddr) {

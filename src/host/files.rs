@@ -1,16 +1,27 @@
 //! Keeps file descriptors free for what a node cannot do without. A node that cannot open its next journal
 //! segment has to stop, so new connections are refused while descriptors are still left: clients first, then
-//! the admin port, and peers last.
+//! operators, then the admin port, and peers last.
 //!
 //! The kernel gives a new file the lowest free descriptor. The descriptor of a new connection therefore shows
 //! how many are in use, whatever the process has opened.
 
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::time::Instant;
 
 use super::is_simulated;
-use quorate_base::limits::{FILES_LEFT_BY_ADMIN, FILES_LEFT_BY_CLIENTS, FILES_LEFT_BY_PEERS, FILES_RESERVED};
+use quorate_base::limits::{
+    FILES_LEFT_BY_ADMIN, FILES_LEFT_BY_CLIENTS, FILES_LEFT_BY_OPERATORS, FILES_LEFT_BY_PEERS, FILES_RESERVED,
+};
+
+/// Descriptors that others may take between [`has_room_for_operators`] and the next connection.
+const SLACK: usize = 8;
+/// How long a [`Throttle`] waits for a descriptor, and how often it looks for one.
+const ROOM_WAIT: Duration = Duration::from_secs(1);
+pub(super) const ROOM_POLL: Duration = Duration::from_millis(2);
 
 /// Running nodes in this process. They share its descriptors.
 static NODES: AtomicUsize = AtomicUsize::new(0);
@@ -19,6 +30,8 @@ static NODES: AtomicUsize = AtomicUsize::new(0);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Caller {
     Client,
+    /// At a client port, before it is known who calls.
+    Operator,
     Admin,
     Peer,
 }
@@ -101,9 +114,50 @@ pub fn leaves_enough(descriptor: Option<i32>, caller: Caller) -> bool {
     fits(descriptor, caller, limit(), NODES.load(Ordering::Relaxed))
 }
 
+/// Whether the next connection to a client port would get a descriptor that an operator may keep.
+#[must_use]
+pub fn has_room_for_operators() -> bool {
+    let has_room = |lowest: usize| {
+        fits(
+            lowest + SLACK,
+            Caller::Operator,
+            limit(),
+            NODES.load(Ordering::Relaxed),
+        )
+    };
+    let lowest_free = || std::io::stderr().as_fd().try_clone_to_owned();
+    is_simulated() || lowest_free().is_ok_and(|free| usize::try_from(free.as_raw_fd()).is_ok_and(has_room))
+}
+
+/// Leaves new connections in the kernel's queue while those before them hold the last descriptors. So an operator gets a turn among
+/// applications that keep reconnecting, instead of being dropped with most of them.
+#[derive(Debug, Default)]
+pub struct Throttle {
+    /// When a wait was last in vain. Something else may hold the descriptors, so for a while callers are better refused at once.
+    gave_up: Option<Instant>,
+}
+
+impl Throttle {
+    /// To be called before each `accept` at a client port.
+    pub async fn pass(&mut self) {
+        let began = Instant::now();
+        if self.gave_up.is_some_and(|at| began < at + ROOM_WAIT) {
+            return;
+        }
+        while !has_room_for_operators() {
+            if began.elapsed() >= ROOM_WAIT {
+                self.gave_up = Some(Instant::now());
+                return;
+            }
+            tokio::time::sleep(ROOM_POLL).await;
+        }
+    }
+}
+
 fn fits(descriptor: usize, caller: Caller, limit: usize, nodes: usize) -> bool {
     let left = match caller {
         Caller::Client => FILES_LEFT_BY_CLIENTS,
+        Caller::Operator => FILES_LEFT_BY_OPERATORS,
         Caller::Admin => FILES_LEFT_BY_ADMIN,
         Caller::Peer => FILES_LEFT_BY_PEERS,
     };
@@ -139,6 +193,13 @@ mod tests {
         assert_eq!(taken_by(1024 - FILES_LEFT_BY_CLIENTS), [false, true, true]);
         assert_eq!(taken_by(1024 - FILES_LEFT_BY_ADMIN), [false, false, true]);
         assert_eq!(taken_by(1024 - FILES_LEFT_BY_PEERS), [false, false, false]);
+        assert!(fits(
+            1024 - FILES_LEFT_BY_CLIENTS + SLACK,
+            Caller::Operator,
+            1024,
+            1
+        ));
+        assert!(!fits(1024 - FILES_LEFT_BY_OPERATORS, Caller::Operator, 1024, 1));
         assert!(!fits(1024 - 3 * FILES_LEFT_BY_CLIENTS, Caller::Client, 1024, 3));
     }
 }

@@ -70,6 +70,7 @@ mod reads;
 mod redelivery;
 mod refill;
 mod rereads;
+mod reserve;
 mod resharding;
 mod restores;
 mod safe_defaults;

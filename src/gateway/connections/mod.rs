@@ -13,6 +13,7 @@ pub(crate) mod loans;
 pub(crate) mod measuring;
 pub(crate) mod output;
 pub(crate) mod pause;
+pub(crate) mod reserve;
 pub(crate) mod signal;
 mod totals;
 pub(crate) mod tracking_options;

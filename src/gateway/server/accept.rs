@@ -1,5 +1,6 @@
 //! Accepts client connections on the ports for Redis's and memcached's protocol, and refuses those above the limit. The limit is shared
-//! by all of these ports, and lower than configured if the process may not have enough open files.
+//! by all of these ports, and lower than configured if the process may not have enough open files. Operators get in nevertheless
+//! (`connections/reserve.rs`).
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -9,15 +10,16 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, TryAcquireError};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::starting::{ClientProtocol, Starting};
 use crate::connections::clients::Client;
 use crate::connections::limits::clients_max;
+use crate::connections::reserve::{Place, Reserve};
 use crate::memcached;
 use crate::session::Session;
 use crate::shared::Shared;
-use quorate_host::files::{self, Caller};
+use quorate_host::files::{self, Caller, Throttle};
 use quorate_host::{Listener, Stream};
 
 /// Pause after a failed `accept`, for example for lack of file descriptors, before the next one.
@@ -28,16 +30,18 @@ pub(crate) struct Accepting {
     pub starting: Starting,
     pub shared: Arc<Shared>,
     /// The counters of all memcached clients.
-    pub memcached: Arc<memcached::Stats>,
-    pub permits: Arc<Semaphore>,
+    memcached: Arc<memcached::Stats>,
+    permits: Arc<Semaphore>,
+    reserve: Arc<Reserve>,
 }
 
-/// A connection that counts as one of the node's clients.
+/// A connection that is listed as one of the node's clients.
 struct Entered {
     shared: Arc<Shared>,
     id: u64,
     address: SocketAddr,
-    _permit: OwnedSemaphorePermit,
+    /// `None`: it is beyond the limit, and doesn't count.
+    permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Entered {
@@ -46,16 +50,33 @@ impl Entered {
             tracing::debug!(address = %self.address, "connection ended: {e}");
         }
         self.shared.clients.leave(self.id);
-        self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+        if self.permit.is_some() {
+            self.shared.connections.fetch_sub(1, Ordering::Relaxed);
+        }
     }
 }
 
 impl Accepting {
+    /// For a node with this limit of connections.
+    pub(crate) fn new(starting: Starting, shared: Arc<Shared>, limit: usize) -> Accepting {
+        Accepting {
+            starting,
+            shared,
+            memcached: Arc::default(),
+            permits: Arc::new(Semaphore::new(limit)),
+            reserve: Arc::default(),
+        }
+    }
+
     /// Accepts connections until the node stops. Then it closes the port. `here` is the listener's address.
     pub(crate) async fn accept(self, listener: Listener, here: SocketAddr, protocol: ClientProtocol) {
         let here = here.to_string();
-        let mut failing = false;
+        let (mut failing, mut throttle) = (false, Throttle::default());
         loop {
+            // A port with TLS has done that before the handshake.
+            if protocol == ClientProtocol::Redis && matches!(listener, Listener::Tcp(_)) {
+                throttle.pass().await;
+            }
             let accepted = tokio::select! {
                 biased;
                 () = self.shared.stopping.cancelled() => return,
@@ -81,18 +102,19 @@ impl Accepting {
                 }
             };
             failing = false;
-            let permit = match Arc::clone(&self.permits).try_acquire_owned() {
-                Ok(permit) if self.has_room(&stream) => permit,
-                Err(TryAcquireError::Closed) => return,
-                Ok(_) | Err(TryAcquireError::NoPermits) => {
-                    self.shared.stats.refused.add(1);
+            let (shared, permit) = (&self.shared, Arc::clone(&self.permits).try_acquire_owned());
+            let (permit, mut place) = (permit.ok().filter(|_| self.has_room(&stream)), None);
+            if permit.is_some() {
+                shared.stats.accepted.add(1);
+                shared.connections.fetch_add(1, Ordering::Relaxed);
+            } else {
+                place = self.place_beyond_limit(stream.descriptor(), protocol).await;
+                if place.is_none() {
+                    shared.stats.refused.add(1);
                     quorate_host::spawn(refuse(stream, protocol));
                     continue;
                 }
-            };
-            let shared = &self.shared;
-            shared.stats.accepted.add(1);
-            shared.connections.fetch_add(1, Ordering::Relaxed);
+            }
             let id = shared.next_client.fetch_add(1, Ordering::Relaxed);
             let client = shared.clients.enter(id, address.to_string(), here.clone());
             let descriptor = stream.descriptor().unwrap_or(-1);
@@ -101,9 +123,9 @@ impl Accepting {
                 shared: Arc::clone(shared),
                 id,
                 address,
-                _permit: permit,
+                permit,
             };
-            quorate_host::spawn(self.clone().begin(stream, entered, client, protocol));
+            quorate_host::spawn(self.clone().begin(stream, entered, client, protocol, place));
         }
     }
 
@@ -115,6 +137,7 @@ impl Accepting {
         entered: Entered,
         client: Arc<Client>,
         protocol: ClientProtocol,
+        place: Option<Place>,
     ) {
         let node = match self.starting.admit(&mut stream, protocol).await {
             Ok(Some(node)) => node,
@@ -133,7 +156,7 @@ impl Accepting {
         };
         let session = |node, client| Session::new(node, Arc::clone(&self.shared), id, client);
         let session = match protocol {
-            ClientProtocol::Redis => session(node, client),
+            ClientProtocol::Redis => session(node, client).beyond_limit(place),
             ClientProtocol::RedisCluster => session(node, client).in_cluster_mode(),
             ClientProtocol::Memcached => {
                 let session = memcached::Session::new(node, self.shared, self.memcached, client);
@@ -141,6 +164,15 @@ impl Accepting {
             }
         };
         quorate_host::spawn(session.serve(stream).map(end));
+    }
+
+    /// Waits for a place, if the connection may be an operator's. Further ones stay in the kernel's queue meanwhile.
+    async fn place_beyond_limit(&self, descriptor: Option<i32>, protocol: ClientProtocol) -> Option<Place> {
+        let serves_operators = protocol == ClientProtocol::Redis && self.starting.is_open();
+        if !serves_operators || !files::leaves_enough(descriptor, Caller::Operator) {
+            return None;
+        }
+        self.reserve.enter().await
     }
 
     fn has_room(&self, stream: &Stream) -> bool {

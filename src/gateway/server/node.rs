@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use tokio::sync::{Semaphore, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use super::accept::Accepting;
 use super::admin;
@@ -331,12 +331,7 @@ async fn run(
         reading,
         joining: starting.joining(),
     });
-    let accepting = Accepting {
-        starting: starting.clone(),
-        shared: Arc::clone(&shared),
-        memcached: Arc::default(),
-        permits: Arc::new(Semaphore::new(limit)),
-    };
+    let accepting = Accepting::new(starting.clone(), Arc::clone(&shared), limit);
     ports.open(&accepting);
     quorate_host::spawn(starting.clone().log_progress());
     let Some(node) = start(joining, read, bound, &mut stopped).await? else {

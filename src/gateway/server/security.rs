@@ -78,7 +78,7 @@ impl Security {
         let caller = if port == Port::Admin {
             Caller::Admin
         } else {
-            Caller::Client
+            Caller::Operator
         };
         match &self.credentials {
             Some(credentials) if only_tls || self.tls.covers(port) => {

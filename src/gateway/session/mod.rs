@@ -42,6 +42,7 @@ mod refused_state;
 mod replica;
 mod replies;
 mod requests;
+mod screening;
 mod socket;
 mod steps;
 mod subscriptions;

@@ -37,6 +37,8 @@ pub(super) fn echo(_: &mut Session, call: Call<'_>) -> Reply {
 pub(super) async fn hello(session: &mut Session, call: Call<'_>) -> Reply {
     match call.args {
         [word] if word.eq_ignore_ascii_case(b"cluster-id") => nodes::cluster_id(&session.node),
+        // It matters only beyond the limit of connections, where screening has seen it.
+        [word] if word.eq_ignore_ascii_case(b"operator") => Reply::ok(),
         [word, options @ ..] if word.eq_ignore_ascii_case(b"resumable") => session.offer_steps(options),
         args => session.log_in(call.name, args).await,
     }

@@ -26,6 +26,7 @@ use crate::catalogue::table::{self, GatewayCommand};
 use crate::commands::{cluster, scripts};
 use crate::connections::clients::Client;
 use crate::connections::output::Output;
+use crate::connections::reserve::Place;
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::stats::StatsSlot;
 use crate::shared::Shared;
@@ -62,6 +63,8 @@ pub(crate) struct Session {
     /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
     pub(super) setters: Option<Box<Setters>>,
     pub(super) is_framed: bool,
+    /// Only if the connection is beyond the limit.
+    pub(super) place: Option<Box<Place>>,
 }
 
 pub(super) const SELECT: &str = "select";
@@ -95,6 +98,7 @@ impl Session {
             blocked: None,
             setters: None,
             is_framed: false,
+            place: None,
         }
     }
 

@@ -23,6 +23,7 @@ use super::input::Input;
 use super::multi::Multi;
 use super::replica::Link;
 use super::requests::Session;
+use super::screening;
 use super::subscriptions::WRITE_BYTES;
 use crate::burst::Rest;
 use crate::connections::hang_up::HangUp;
@@ -62,6 +63,7 @@ impl Session {
             if failed.is_none() && self.expects_more(&mut input, &requests) {
                 failed = Box::pin(self.gather(&mut stream, &mut input, &mut requests)).await;
             }
+            failed = self.screen(&mut requests).or(failed);
             // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
             // waits for its signals, so this has to be checked here.
             if self.client.has_to_end() {
@@ -283,6 +285,10 @@ impl Session {
                     self.tell_stale();
                 }
                 return Ok(!signal.is_last());
+            }
+            () = screening::expire(self.place.as_deref()) => {
+                self.tell_refused();
+                return Ok(false);
             }
         };
         self.client.note_listening(false);
