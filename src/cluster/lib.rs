@@ -79,6 +79,7 @@ pub use operating::status::slow::SlowRequests;
 pub use operating::status::transactions::{Overview, TransactionRow};
 pub use operating::status::upgrade::{NodeRelease, Upgrade, UpgradeState};
 pub use operating::status::{NodeStatus, ShardShare};
+pub use operating::upkeep::standby::{Followed, Standby};
 pub use operating::{map, status};
 pub use quorate_txn::{Execution, Outcome, Transaction};
 pub use rpc::absences::{Absence, Halt};

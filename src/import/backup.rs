@@ -111,15 +111,8 @@ pub async fn from_backup(
         if job.how.existing == Existing::Replace {
             empty(&databases, job).await?;
         }
-        let new = Mark {
-            from: format!("the backup {name}"),
-            held: 0,
-            releasing: false,
-            lacks: false,
-            lacks_queues: false,
-            lineage: None,
-            place: Progress::Files(vec![(0, 0); files.len()]),
-        };
+        let first = Progress::Files(vec![(0, 0); files.len()]);
+        let new = Mark::new(format!("the backup {name}"), first);
         let mut begun = begin::at(job, &databases, new).await?;
         prepare().await.map_err(Failed::told)?;
         if !begun.releasing {

@@ -223,6 +223,7 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
         },
         lacks_queues: follows && source.is_quorate() && !source.is_native(),
         lineage: source.lineage,
+        followed: follows.then(|| super::follow::followed(source, None)),
         ..Mark::new(from, Progress::Masters(masters))
     };
     let mark = begin::at(job, &databases, new).await?;

@@ -9,6 +9,7 @@ use super::lineage::Lineage;
 use super::target::Target;
 use crate::base::Millis;
 use crate::client::Error;
+use crate::cluster::Followed;
 
 /// The key's name, in database 0.
 pub(crate) const NAME: &str = crate::base::protection::IMPORT_MARK;
@@ -32,6 +33,9 @@ pub(crate) struct Mark {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Lineage>,
     pub place: Progress,
+    /// For the nodes, which show it to operators. Only if the import follows.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub followed: Option<Followed>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -86,6 +90,7 @@ impl Mark {
             lacks_queues: false,
             lineage: None,
             place,
+            followed: None,
         }
     }
 
@@ -127,5 +132,19 @@ impl Mark {
 
     pub(crate) async fn write(&self, target: &Target) -> Result<(), Error> {
         target.client(0).await?.set(NAME, self.text()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// An import goes on only if the cluster has exactly the text of the mark that it has read.
+    #[test]
+    fn a_mark_of_release_0_3_keeps_its_text() {
+        let text = r#"{"from":"a server","held":5,"releasing":false,"lacks":false,"lineage":{"is_native":true,"version":[7,8]},"#.to_owned()
+            + r#""place":{"Masters":{"each":[{"Changes":{"offset":9,"database":0}}],"databases":[0],"may_drift":false}}}"#;
+        let mark: Mark = serde_json::from_str(&text).expect("it can be read");
+        assert_eq!(mark.text(), text);
     }
 }

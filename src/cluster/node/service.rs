@@ -12,6 +12,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::state::NodeState;
 use crate::operating::joining::admission::{admit, readmit};
+use crate::operating::upkeep::standby;
 use crate::rpc::incoming::{Service, reply_of};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
@@ -179,6 +180,7 @@ impl NodeState {
             }
             PeerRequest::Inspect(only) => self.inspect(&group, only),
             PeerRequest::Time => done(PeerReply::Time(group.now())),
+            PeerRequest::ImportMark => done(PeerReply::ImportMark(standby::mark_in(&group))),
             PeerRequest::Size => done(size(&group)),
             PeerRequest::Load => done(self.load(&group, router)),
             PeerRequest::SlotLoads => Box::pin(slot_loads(group, router).map(reply_of)),

@@ -20,6 +20,7 @@ use crate::operating::upkeep::coverage::Coverage;
 use crate::operating::upkeep::leader_watch::LeaderWatch;
 use crate::operating::upkeep::moving::Progress;
 use crate::operating::upkeep::obstacles::Obstacles;
+use crate::operating::upkeep::standby::KnownMark;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::numbering::Numbering;
@@ -128,6 +129,8 @@ pub(crate) struct NodeState {
     pub certificate: Arc<OnceLock<Arc<Credentials>>>,
     /// What would keep the node from starting again.
     pub obstacles: Obstacles,
+    /// The mark of an import into the cluster.
+    pub import_mark: KnownMark,
 }
 
 impl NodeState {
@@ -192,6 +195,7 @@ impl NodeState {
             activity: Arc::default(),
             certificate: Arc::default(),
             obstacles: Obstacles::default(),
+            import_mark: KnownMark::default(),
         }
     }
 
@@ -212,6 +216,9 @@ impl NodeState {
         let (missed, pubsub) = (self.missed.clone(), self.pubsub.clone());
         quorate_host::spawn(missed.run(pubsub, router.clone(), self.settings.clone()));
         quorate_host::spawn(self.local_settings.clone().follow_settings(router.clone()));
+        if !quorate_host::is_simulated() {
+            quorate_host::spawn(self.import_mark.clone().run(router.clone()));
+        }
         self.local_settings.apply_settings(router);
     }
 

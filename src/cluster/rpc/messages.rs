@@ -210,6 +210,8 @@ pub enum PeerRequest {
     WhyLeading,
     /// Any node or replica: its keys, clients or events, for operators.
     Activity(ActivityRequest),
+    /// Shard, any replica: the mark of an import, as that replica has it.
+    ImportMark,
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -368,6 +370,7 @@ pub enum PeerReply {
     /// Empty: it has not decided yet.
     WhyLeading(String),
     Activity(ActivityReply),
+    ImportMark(Option<Bytes>),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -546,7 +549,7 @@ mod tests {
 
     #[test]
     fn requests_of_wire_version_20_keep_their_bytes() {
-        let cases: [(PeerRequest, &[u8]); 7] = [
+        let cases: [(PeerRequest, &[u8]); 8] = [
             (
                 PeerRequest::IsNumberAhead(RequestId { session: 7, seq: 9 }),
                 &[1, 3, 54, 7, 9],
@@ -560,6 +563,7 @@ mod tests {
             (PeerRequest::PulseWithReport(2), &[1, 3, 59, 2]),
             (PeerRequest::WhyLeading, &[1, 3, 60]),
             (PeerRequest::Activity(ActivityRequest::Events), &[1, 3, 61, 2]),
+            (PeerRequest::ImportMark, &[1, 3, 62]),
         ];
         for (ask, bytes) in cases {
             let group = GroupId::Shard(3);

@@ -22,6 +22,7 @@ impl PeerRequest {
     pub fn since(&self) -> u32 {
         match self {
             PeerRequest::Read(read) => since_of_read(read),
+            PeerRequest::Copy(request) => since_of_copy(request),
             PeerRequest::PubSub(request) => since_of_pub_sub(request),
             PeerRequest::IsNumberAhead(_)
             | PeerRequest::Turn { .. }
@@ -30,9 +31,9 @@ impl PeerRequest {
             | PeerRequest::PulseWithReport(_)
             | PeerRequest::WhyLeading
             | PeerRequest::Activity(_)
+            | PeerRequest::ImportMark
             | PeerRequest::OpenTransactions => 20,
-            PeerRequest::Copy(CopyRequest::NativePart { .. })
-            | PeerRequest::Absences(..)
+            PeerRequest::Absences(..)
             | PeerRequest::Entry(_)
             | PeerRequest::PulseWithVitals(_)
             | PeerRequest::Readmit(_)
@@ -40,7 +41,6 @@ impl PeerRequest {
             | PeerRequest::Capacity
             | PeerRequest::HostMaster(..) => 19,
             PeerRequest::Captured { .. }
-            | PeerRequest::Copy(CopyRequest::ValkeyPart { .. })
             | PeerRequest::Script(ScriptRequest::EndCalls | ScriptRequest::Loaded)
             | PeerRequest::Pause(_)
             | PeerRequest::StoredSettings(_)
@@ -83,11 +83,19 @@ impl PeerRequest {
             | PeerRequest::NewUsers(_)
             | PeerRequest::Slots
             | PeerRequest::Load
-            | PeerRequest::Copy(_)
             | PeerRequest::SlowSteps { .. }
             | PeerRequest::SlotLoads => 16,
             PeerRequest::Time | PeerRequest::Home => 17,
         }
+    }
+}
+
+/// See [`PeerRequest::since`].
+fn since_of_copy(request: &CopyRequest) -> u32 {
+    match request {
+        CopyRequest::NativePart { .. } => 19,
+        CopyRequest::ValkeyPart { .. } => 18,
+        _ => 16,
     }
 }
 

@@ -4,6 +4,7 @@ mod apply;
 mod changes;
 mod feed;
 mod hold;
+mod lag;
 mod lapses;
 mod switch;
 mod translate;
@@ -26,6 +27,7 @@ use super::spool::Spool;
 use crate::client::Client;
 use feed::Feed;
 pub(crate) use hold::{HELD_MS, Release, SHIFT, held_until, scanned};
+pub(crate) use lag::followed;
 use lapses::Lapses;
 use switch::Changed;
 
@@ -45,6 +47,7 @@ pub(crate) struct Follower<'a> {
     masters: Masters,
     lapses: Lapses,
     changed: Changed,
+    pending: lag::Pending,
     /// The streams that were copied at the switch for their delayed entries or dead letters. Later changes may be in them already.
     queues: BTreeSet<(u16, Bytes)>,
 }
@@ -72,6 +75,7 @@ impl<'a> Follower<'a> {
             masters,
             lapses: Lapses::default(),
             changed: Changed::default(),
+            pending: Vec::new(),
             queues: BTreeSet::new(),
         })
     }
@@ -80,8 +84,10 @@ impl<'a> Follower<'a> {
     pub(crate) async fn run(&mut self) -> Result<(), Failed> {
         let job = self.job;
         Box::pin(self.store_version()).await?;
+        let began = job.now();
         job.unless_stopped(Box::pin(self.catch_up())).await?;
         if job.how.follow == Follow::UntilStopped {
+            Box::pin(self.note_complete(began)).await?;
             job.show
                 .say("caught up, and following the changes. Ctrl-C prepares the switch");
             self.stay(1).await?;
@@ -212,17 +218,15 @@ impl<'a> Follower<'a> {
                     Box::pin(self.renew_version()).await?;
                     asked = Instant::now();
                 }
-                let mut behind = 0;
+                let (now, mut behind, mut ends) = (job.now(), 0, Vec::new());
                 for (master, feed) in self.feeds.iter().enumerate() {
-                    let end = self
-                        .source
-                        .near_end_of(master)
-                        .await
-                        .ok()
-                        .and_then(|end| end.offset);
-                    behind += end.unwrap_or(0).saturating_sub(feed.applied.0);
+                    let end = self.source.near_end_of(master).await.ok();
+                    let offset = end.as_ref().and_then(|end| end.offset);
+                    behind += offset.unwrap_or(0).saturating_sub(feed.applied.0);
+                    ends.push(end);
                 }
                 self.tell(behind);
+                Box::pin(self.note_ends(now, ends.into_iter().collect())).await?;
                 looked = Instant::now();
             }
         }

@@ -8,6 +8,7 @@ mod rig;
 mod servers;
 mod standby;
 mod switch;
+mod switching_back;
 
 use quorate::resp::Protocol;
 use rand::SeedableRng;

@@ -34,6 +34,7 @@ pub use self::upgrade::{finalize_upgrade, upgrade};
 use crate::findings::{self, FullGroup, LostGroup, Quorum, Verdict};
 use crate::health::{Delay, Report, SickStatus};
 use crate::node::Node;
+use crate::operating::upkeep::standby::Standby;
 use crate::settings::SettingStatus;
 use quorate_base::{GroupId, NodeId};
 use quorate_raft::GroupStatus;
@@ -79,6 +80,8 @@ pub struct NodeStatus {
     pub unarchived: Vec<String>,
     /// The age of the newest complete backup, in seconds. `None`: none is recorded.
     pub backup_age_s: Option<u64>,
+    /// `None`: no import follows another server into this cluster.
+    pub standby: Option<Standby>,
 }
 
 /// A shard's part of the ring, and the content of its replica here.
@@ -140,6 +143,7 @@ pub fn of_node(node: &Node) -> NodeStatus {
         settings: node.settings().status(),
         unarchived: facts.unarchived,
         backup_age_s: backup_age_s(node),
+        standby: node.node_state().import_mark.standby(node.router(), node.now()),
     }
 }
 

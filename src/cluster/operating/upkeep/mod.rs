@@ -20,3 +20,4 @@ pub(crate) mod rules;
 pub(crate) mod scrubbing;
 pub(crate) mod sharding;
 pub(crate) mod slots;
+pub(crate) mod standby;

@@ -168,7 +168,7 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         .counts()
         .map(|(kind, count)| format!("{kind}={count}"));
     let sent_home = status::sent_home(node).map(|(outcome, count)| format!("{outcome}={count}"));
-    vec![
+    let mut lines = vec![
         line("node", status.node),
         line("cluster_id", &status.cluster_id),
         line("connected_nodes", node.connected().len()),
@@ -184,5 +184,11 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("sent_home", sent_home.join(",")),
         line("abandoned_writes", node.abandoned_writes()),
         line("pubsub_forwarded", node.pubsub().forwarded()),
-    ]
+        line("standby", u8::from(status.standby.is_some())),
+    ];
+    if let Some(standby) = status.standby {
+        lines.push(line("standby_source", standby.source));
+        lines.push(line("standby_lag_seconds", standby.lag_s.map_or(-1, i128::from)));
+    }
+    lines
 }
