@@ -1,4 +1,4 @@
-//! The settings in `quorate status`, and the age of the last backup.
+//! The settings in `quorate status`, the age of the last backup, and a standby's lag.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,24 @@ pub fn text(answers: &Answers) -> String {
         .filter_map(|status| status["backup_age_s"].as_u64())
         .min();
     let backup = age.map(|age| format!("\nThe last backup is {} old.\n", duration(age)));
-    table(&there) + &backup.unwrap_or_default()
+    table(&there) + &backup.unwrap_or_default() + &standby(&there).unwrap_or_default()
+}
+
+/// By the node that has the newest news of the import.
+fn standby(there: &[&Value]) -> Option<String> {
+    let told = there
+        .iter()
+        .map(|status| &status["standby"])
+        .filter(|standby| standby.is_object());
+    let newest = told.min_by_key(|standby| standby["lag_s"].as_u64().unwrap_or(u64::MAX))?;
+    let lag = match newest["lag_s"].as_u64() {
+        Some(seconds) => format!("Its data is at most {} old", duration(seconds)),
+        None => "Its lag is not known yet".into(),
+    };
+    Some(format!(
+        "\nThis cluster is a standby of {}. {lag}.\n",
+        cell(&newest["source"])
+    ))
 }
 
 fn duration(seconds: u64) -> String {

@@ -3,6 +3,8 @@
 use serde_json::Value;
 
 use super::rig::{Target, until};
+use test_support::admin_port::get;
+use test_support::nodes::members::quorate;
 use test_support::wire::Client;
 
 fn url(target: &Target) -> String {
@@ -62,6 +64,16 @@ fn every_node_of_a_standby_shows_its_source_and_a_lag_that_grows_without_it() {
         let lines = format!("standby:1\r\nstandby_source:{address}\r\nstandby_lag_seconds:");
         assert!(info.contains(&lines) && info.contains("role:master"), "{info}");
     }
+    let said = quorate(&["status", "--addr", &standby.cluster.addrs()[0].to_string()]).out;
+    assert!(
+        said.contains(&format!("is a standby of {address}. Its data is at most")),
+        "{said}"
+    );
+    let (_, metrics) = get(standby.cluster.config().nodes[0].admin, "/metrics").expect("it is up");
+    assert!(
+        metrics.contains(&format!("quorate_standby_lag_seconds{{source=\"{address}\"}} ")),
+        "{metrics}"
+    );
     assert_eq!(shown(&source), [Value::Null]);
     drop(import);
     wait_for_lag(&standby, "the lag grows without the import", |lag| lag >= 5);

@@ -1,4 +1,4 @@
-//! Metrics of a node's verdict on the cluster.
+//! Metrics of a node's verdict on the cluster, and of the cluster's role.
 
 use std::collections::BTreeSet;
 
@@ -41,6 +41,15 @@ pub(crate) fn write(page: &mut Page, status: &NodeStatus) {
         "quorate_may_lose_zone",
         "1 if the cluster can do without the zone now",
         zones,
+    );
+    let lag = status
+        .standby
+        .iter()
+        .map(|it| (labels(&[("source", &it.source)]), it.lag_s.map_or(-1, i128::from)));
+    page.gauges(
+        "quorate_standby_lag_seconds",
+        "How old the data of this standby may be; -1 if that is not known",
+        lag,
     );
     write_sick(page, status);
 }
