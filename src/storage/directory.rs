@@ -383,7 +383,11 @@ impl Database for Sled {
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
-        let is_whole = self.file.metadata()?.len() >= self.synced_bytes.load(Ordering::Relaxed);
+        let synced = self.synced_bytes.load(Ordering::Relaxed);
+        // A write after a truncation gives the file its length back, but leaves zeros in place of its first header.
+        let mut header = [0; 20];
+        FileExt::read_at(&self.file, &mut header, 0)?;
+        let is_whole = self.file.metadata()?.len() >= synced && (synced == 0 || header != [0; 20]);
         Ok(is_whole && leads_to(&self.path.join("db"), &self.file)?)
     }
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use test_support::nodes::free_port;
 use test_support::wait::eventually;
-use test_support::wire::{Client, Reply};
+use test_support::wire::Client;
 
 pub const PASSWORD: &str = "sesame";
 /// Many of these nodes run at the same time.
@@ -130,14 +130,14 @@ impl Lone {
         }
     }
 
+    pub fn try_status(&self) -> Option<Value> {
+        let text = self.log_in().ok()?.call(&["QUORATE", "STATUS"]).ok()?.text()?;
+        Some(serde_json::from_str(&text).expect("it is JSON"))
+    }
+
     pub fn status(&self) -> Value {
-        match self
-            .log_in()
-            .and_then(|mut client| client.call(&["QUORATE", "STATUS"]))
-        {
-            Ok(Reply::Bulk(json)) => serde_json::from_slice(&json).expect("it is JSON"),
-            other => panic!("{other:?}\n{}", self.said()),
-        }
+        self.try_status()
+            .unwrap_or_else(|| panic!("the node tells no status:\n{}", self.said()))
     }
 
     pub fn said(&self) -> String {
