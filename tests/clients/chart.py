@@ -103,6 +103,7 @@ def backups_have_one_destination_and_are_no_nodes(helm: Helm) -> None:
     job = found["CronJob"]["spec"]["jobTemplate"]
     assert container_of(job)["args"] == ["backup", "s3://bucket/x", "--keep=3", "--addr=cache:6379"]
     assert container_of(job)["envFrom"] == [{"secretRef": {"name": "keys"}}]
+    assert job["spec"]["podFailurePolicy"]["rules"] == [{"action": "FailJob", "onExitCodes": {"operator": "In", "values": [3]}}]
     for selector in (found["Service"]["spec"]["selector"], found["PodDisruptionBudget"]["spec"]["selector"]["matchLabels"]):
         assert not selector.items() <= job["spec"]["template"]["metadata"]["labels"].items()
 

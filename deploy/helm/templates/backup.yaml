@@ -19,6 +19,11 @@ spec:
     spec:
       # A backup fails if a leader stops meanwhile.
       backoffLimit: 4
+      # After exit code 3 the backup is complete, and only an old one can't be deleted. Another try would just add a backup.
+      podFailurePolicy:
+        rules:
+          - action: FailJob
+            onExitCodes: {operator: In, values: [3]}
       # A job that never ends would hold up all later ones.
       activeDeadlineSeconds: {{ $backup.deadlineSeconds | default 21600 | int }}
       template: {{- include "quorate.backupPod" $job | nindent 8 }}
