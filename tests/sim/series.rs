@@ -46,7 +46,7 @@ series! {
     }
     /// Runs whose seeds draw their whole shape.
     SWARM: clusters_stay_consistent_in_swarm_runs {
-        seeds: 16,
+        seeds: 19,
         draw: Profile::draw_swarm,
         events: [
             "runs without faults",
