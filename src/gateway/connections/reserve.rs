@@ -34,7 +34,7 @@ const OPERATORS_SILENCE: Duration = Duration::from_secs(2);
 const OF_OPERATORS: &str = "acl bgsave client|kill client|list client|pause client|unblock client|unpause command|docs config function|kill \
     lastsave latency memory save script|kill shutdown slowlog quorate|backup quorate|cancel quorate|digest quorate|halted quorate|hotkeys \
     quorate|keep quorate|nodes quorate|plan quorate|remove quorate|replicas quorate|retry quorate|settings quorate|shards quorate|skip \
-    quorate|slowlog quorate|status quorate|upgrade txn|list";
+    quorate|slowlog quorate|status quorate|upgrade quorate|bigkeys quorate|clients quorate|events quorate|leaders txn|list";
 /// Commands that operators need, and applications send, too. They are answered, but take no reserved place.
 const OF_BOTH: &str = "auth cluster|keyslot feed|info hello info quit xinfo xtrim";
 
@@ -192,6 +192,16 @@ mod tests {
             ),
             (&["PING"], (0, Screened::Refused), false),
             (&["QUORATE ROUTES"], (0, Screened::Refused), false),
+            (
+                &[
+                    "QUORATE CLIENTS",
+                    "QUORATE BIGKEYS",
+                    "QUORATE EVENTS",
+                    "QUORATE LEADERS",
+                ],
+                (4, Screened::Passed),
+                true,
+            ),
             (&["HELLO RESUMABLE"], (0, Screened::Refused), false),
             (&["HELLO CLUSTER-ID"], (0, Screened::Warned), false),
             (&["client list", "PING", "GET key"], (2, Screened::Refused), true),
