@@ -10,20 +10,15 @@ It takes long: `bash tests/long` runs it.
 """
 
 import contextlib
-import os
-import pathlib
 import re
 import socket
-import sys
-import tempfile
-import traceback
 import urllib.error
 import urllib.parse
 
 import redis
 
-from support.browser import TAB, Browser
-from support.nodes import Nodes
+from support.browser import TAB
+from support.console import PHONE, Console, run
 from support.wait import wait_until
 
 MARKUP = "<img src=x onerror=\"window.owned = 1\"><b>key</b>"
@@ -32,24 +27,14 @@ USES = 5000
 # More than the console lets pass.
 UNREAD_BYTES = 140 << 20
 PASSWORD = "p@ss:wörd"
-PHONE = {"width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": True}
 DESK = {"width": 1280, "height": 1700, "deviceScaleFactor": 1, "mobile": False}
 
 
-class Page:
-    """The console of node 1."""
-
+class Page(Console):
     def __init__(self, nodes, browser):
-        self.nodes, self.browser = nodes, browser
-        self.port = re.findall(r'(?m)^admin\s*=\s*"127\.0\.0\.1:(\d+)"', nodes.config.read_text())[0]
+        super().__init__(nodes, browser)
         browser.devtools("Emulation.setDeviceMetricsOverride", **DESK)
         browser.open(f"http://127.0.0.1:{self.port}/")
-
-    def save(self, name):
-        folder = os.environ.get("QUORATE_SCREENSHOTS")
-        if folder:
-            pathlib.Path(folder).mkdir(parents=True, exist_ok=True)
-            self.browser.picture(pathlib.Path(folder) / f"{name}.png")
 
     def open_with_password(self, host):
         self.browser.open(f"http://default:{urllib.parse.quote(PASSWORD)}@{host}:{self.port}/console")
@@ -227,30 +212,4 @@ TESTS = [
     the_page_outlives_its_node,
 ]
 
-
-def main():
-    failed = 0
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
-        folder = pathlib.Path(name)
-        browser = Browser(folder)
-        try:
-            nodes = Nodes(folder, kills=True)
-            try:
-                page = Page(nodes, browser)
-                for test in TESTS:
-                    try:
-                        test(page)
-                        print(f"ok      {test.__name__}", flush=True)
-                    except Exception:
-                        failed += 1
-                        page.save(f"failed-{test.__name__}")
-                        print(f"FAILED  {test.__name__}\n{traceback.format_exc()}", flush=True)
-            finally:
-                nodes.stop()
-        finally:
-            browser.close()
-    print(f"{len(TESTS) - failed} passed, {failed} failed")
-    sys.exit(failed > 0)
-
-
-main()
+run(Page, TESTS)

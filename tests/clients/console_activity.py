@@ -10,34 +10,25 @@ It takes long: `bash tests/long` runs it.
 """
 
 import json
-import os
-import pathlib
-import re
-import sys
-import tempfile
-import traceback
 import urllib.error
 
 import redis
 
-from support.browser import Browser
-from support.nodes import Nodes
+from support.console import PHONE, Console, run
 from support.wait import wait_until
 
 # Without spaces, which the names of clients and users can't have.
 MARKUP = "<img/src=x/onerror=window.owned=1><b>x</b>"
 PARTS = ["largest", "prefixes", "busiest", "events"]
-PHONE = {"width": 360, "height": 740, "deviceScaleFactor": 2, "mobile": True}
 DESK = {"width": 1280, "height": 2600, "deviceScaleFactor": 1, "mobile": False}
 SECONDS = 60
 
 
-class Page:
-    """The console of node 1, in a cluster with some keys."""
+class Page(Console):
+    """In a cluster with some keys."""
 
     def __init__(self, nodes, browser):
-        self.nodes, self.browser = nodes, browser
-        self.port = re.findall(r'(?m)^admin\s*=\s*"127\.0\.0\.1:(\d+)"', nodes.config.read_text())[0]
+        super().__init__(nodes, browser)
         self.client = redis.Redis(port=nodes.ports[0])
         self.client.flushall()
         self.client.mset({f"shop:user:{n}:cart": "x" * 8000 for n in range(500)})
@@ -58,12 +49,6 @@ class Page:
 
     def hidden(self):
         return self.browser.run("return arguments[0].filter(id => document.getElementById(id).hidden)", PARTS)
-
-    def save(self, name):
-        folder = os.environ.get("QUORATE_SCREENSHOTS")
-        if folder:
-            pathlib.Path(folder).mkdir(parents=True, exist_ok=True)
-            self.browser.picture(pathlib.Path(folder) / f"{name}.png")
 
 
 def the_largest_keys_and_prefixes_are_listed(page):
@@ -164,30 +149,4 @@ TESTS = [
     a_node_that_is_cut_off_tells_events_to_users_and_nothing_to_strangers,
 ]
 
-
-def main():
-    failed = 0
-    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as name:
-        folder = pathlib.Path(name)
-        browser = Browser(folder)
-        try:
-            nodes = Nodes(folder, kills=True)
-            try:
-                page = Page(nodes, browser)
-                for test in TESTS:
-                    try:
-                        test(page)
-                        print(f"ok      {test.__name__}", flush=True)
-                    except Exception:
-                        failed += 1
-                        page.save(f"failed-{test.__name__}")
-                        print(f"FAILED  {test.__name__}\n{traceback.format_exc()}", flush=True)
-            finally:
-                nodes.stop()
-        finally:
-            browser.close()
-    print(f"{len(TESTS) - failed} passed, {failed} failed")
-    sys.exit(failed > 0)
-
-
-main()
+run(Page, TESTS)
