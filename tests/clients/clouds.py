@@ -155,7 +155,6 @@ def certificates(c: Cluster) -> None:
     right = self_signed(c, "right", "s3", "IP:127.0.0.1")
     c.quorate("backup", URL, env=right.variables() | {"AWS_CA_BUNDLE": "right.pem"})
     c.quorate("backup", URL, env=right.variables(), code=2, says="AWS_CA_BUNDLE")
-    c.quorate("backup", URL, env=right.variables() | {"AWS_CA_BUNDLE": "expired.pem"}, code=2, says="no chain")
     c.quorate("backup", URL, env=right.variables() | {"AWS_CA_BUNDLE": "right.key"}, code=2, says="has no certificate")
     for common, alternative, says in [
         ("127.0.0.1", "", "there is no backup"),
@@ -170,6 +169,7 @@ def certificates(c: Cluster) -> None:
     self_signed(c, "other", "s3", "IP:127.0.0.1")
     c.quorate("backup", URL, env=right.variables() | {"AWS_CA_BUNDLE": "other.pem"}, code=2, says="the server's certificate")
     wait_until("the certificate has expired", lambda: datetime.datetime.now(datetime.UTC) > end)
+    c.quorate("backup", URL, env=right.variables() | {"AWS_CA_BUNDLE": "expired.pem"}, code=2, says="no chain")
     c.quorate("backup", URL, env=expired.variables() | {"AWS_CA_BUNDLE": "expired.pem"}, code=2, says="has expired")
 
 
