@@ -63,6 +63,10 @@ impl History {
         *self.stats.borrow_mut().entry(what).or_default() += 1;
     }
 
+    pub fn counted(&self, what: &str) -> u64 {
+        self.stats.borrow().get(what).copied().unwrap_or(0)
+    }
+
     pub fn tell(&self, line: impl FnOnce() -> String) {
         let at = turmoil::sim_elapsed().map_or(0, |at| at.as_millis());
         self.story.borrow_mut().push(format!("{at:>6} {}", line()));

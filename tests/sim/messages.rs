@@ -68,6 +68,7 @@ impl Worker {
         } else {
             &["2", "aloud", &other]
         };
+        self.history.count("numbers asked for");
         self.send(&[command(&[&["EVAL", COUNT], keys].concat())]).await;
     }
 
@@ -76,14 +77,16 @@ impl Worker {
         if subscriber.done(&["SUBSCRIBE", "counted"]).await.is_none() {
             return;
         }
-        let mut last = None;
+        // It may get some of the messages that were published before its subscription was confirmed, and miss others.
+        let (mut last, early) = (None, self.history.counted("numbers asked for").cast_signed());
         while !self.stop.get() {
             let heard = match hear(&mut subscriber, Instant::now() + Duration::from_millis(500)).await {
                 Ok(Some(heard)) => heard,
                 Ok(None) => return self.history.count("subscribers disconnected"),
                 Err(()) => continue,
             };
-            if let Some(last) = last.replace(heard).filter(|last| heard != last + 1) {
+            let follows = |last: &i64| (last + 1..=early.max(*last) + 1).contains(&heard);
+            if let Some(last) = last.replace(heard).filter(|last| !follows(last)) {
                 let limit = Instant::now() + DISCONNECTS;
                 while let Ok(next) = hear(&mut subscriber, limit).await {
                     if next.is_none() {
