@@ -144,7 +144,7 @@ def a_restore_is_confirmed_and_has_one_source(helm: Helm) -> None:
     assert found["CronJob"] == helm.render(backup=backup)["CronJob"]
     refuses(helm, "--set 'restore.1.from=newest,restore.1.options={skip}'", backup=backup, restore=newest | {"options": ["skip"]})
     refuses(helm, "--set 'restore.1.from=newest'", backup=backup, restore=newest | {"options": []})
-    refuses(helm, "restore.2 is for a later upgrade", backup=backup, restore={2: newest})
+    refuses(helm, "restore.2 is for another upgrade", backup=backup, restore={2: newest})
     refuses(helm, "no source", restore={1: newest})
     refuses(helm, "set restore.from", backup=backup, restore={1: {"options": ["replace"]}})
     refuses(helm, "not both", restore={1: other | {"claim": "backups"}})

@@ -30,7 +30,7 @@ Values directly under COMMAND are a draft, which has `isDraft`. Its check must r
 {{- else if not (regexMatch "^[0-9]+$" $key) }}
 {{- $draft = merge $draft (dict $key $value "isDraft" true) }}
 {{- else if gt (int $key) $now }}
-{{- fail (printf "%s.%s is for a later upgrade, since this is revision %d. Remove it from the values" $.command $key $now) }}
+{{- fail (printf "%s.%s is for another upgrade, since this is revision %d. Remove it from the values" $.command $key $now) }}
 {{- else if eq (int $key) $now }}
 {{- $request = $value }}
 {{- end }}
@@ -38,7 +38,7 @@ Values directly under COMMAND are a draft, which has `isDraft`. Its check must r
 {{- $request = $draft | default $request }}
 {{- /* Under `helm template`, every run is revision 1, and the tools that use it would run the Job at each sync. */}}
 {{- if and $request (not (and .root.Release.IsUpgrade (lookup "v1" "Service" .root.Release.Namespace .root.Release.Name))) }}
-{{- fail (printf "`%s` works only in `helm upgrade` of an installed release. Remove it from the values" .command) }}
+{{- fail (printf "`%s` works only in `helm upgrade` of an installed release, and not with a client-side --dry-run. Remove it from the values" .command) }}
 {{- end }}
 {{- toJson $request }}
 {{- end }}

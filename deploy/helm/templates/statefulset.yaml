@@ -1,6 +1,10 @@
 {{- if lt (int .Values.nodes) (int .Values.bootstrapNodes) }}
 {{- fail "nodes must be at least bootstrapNodes. For a new cluster of one node, set both to 1" }}
 {{- end }}
+{{- /* A label of each pod has the name and a hash. */}}
+{{- if gt (len .Release.Name) 52 }}
+{{- fail "Kubernetes creates no pods for a StatefulSet whose name has more than 52 characters. Choose a shorter name for the release" }}
+{{- end }}
 {{- include "quorate.checkUpgrade" . }}
 {{- $first := include "quorate.firstPod" . }}
 {{- /* Without this, the cluster autoscaler never removes a machine with such a pod. */}}
