@@ -32,6 +32,9 @@ pub struct Contents {
     /// Keys that a cluster can't take back, each with the reason.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused: Vec<String>,
+    /// Whether an import or restore was under way, so that the backup may lack keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partial: bool,
 }
 
 /// A file of a backup.
@@ -54,13 +57,25 @@ pub fn look_through(file: impl Read, decodes: bool) -> io::Result<Contents> {
     let mut found = Contents::default();
     loop {
         match dump.item(|_| true)? {
-            Item::Key(key) if mark::is_it(key.database, key.name) => {}
+            Item::Key(key) if mark::is_it(key.database, key.name) => {
+                let mark = key
+                    .into_entry()
+                    .payload
+                    .ok()
+                    .and_then(|payload| Mark::of(&payload));
+                found.is_partial = mark.is_some_and(|mark| is_partial(&mark));
+            }
             Item::Key(key) => found.add(key, decodes)?,
             Item::Library(_) => found.libraries += 1,
             Item::End => break,
         }
     }
     Ok(found)
+}
+
+/// Whether a cluster with this mark may lack keys. A standby that has loaded its source doesn't.
+fn is_partial(mark: &Mark) -> bool {
+    mark.held != SHIFT || !mark.has_loaded()
 }
 
 impl Contents {
@@ -136,7 +151,7 @@ pub async fn from_backup(
 
 /// Deals with the import that was under way when the backup was taken. A standby's backup is promoted, or its keys would never expire.
 pub(super) async fn take_on(found: &Mark, own: &mut Mark, job: &Job<'_>) -> Result<(), Failed> {
-    if found.held != SHIFT || !found.has_loaded() {
+    if is_partial(found) {
         job.show.say("warning: this copy was made during an import or restore, so it may lack keys or their true expiry");
     }
     (own.releasing, own.lineage, own.lacks) = (found.held == SHIFT, found.lineage, job.lacks());
@@ -259,7 +274,7 @@ mod tests {
             keys: [(0, 2), (3, 3)].into(),
             lasting: [(0, 1), (3, 2)].into(),
             libraries: 1,
-            refused: Vec::new(),
+            ..Contents::default()
         };
         for decodes in [false, true] {
             let found = looked_through(&bytes, decodes).expect("it is whole");

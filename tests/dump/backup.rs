@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate::base::protection::IMPORT_MARK;
 use quorate::resp::Protocol;
 
 use crate::dump::machine::words;
@@ -239,4 +240,41 @@ fn damage(folder: &Path) {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(largest.path(), bytes).expect("room");
+}
+
+/// The bug: the nightly job ran after a restore was interrupted, and replaced the backup that was being restored.
+#[test]
+fn a_backup_during_a_restore_replaces_no_other() {
+    const MARK: &str = r#"{"from": "a backup", "held": 0, "releasing": false, "place": {"Files": [[0, 0]]}}"#;
+    let folder = tempfile::TempDir::new().expect("a temporary folder");
+    let cluster = in_process::start(1, 1);
+    let (folder, node) = (folder.path(), cluster.addrs()[0]);
+    let mut client = Connection::open(node, Protocol::Resp3);
+    let keep = |count| {
+        quorate(&["backup", "--keep", count], folder, Some(node))
+            .status
+            .code()
+    };
+    let backups = || {
+        let all = std::fs::read_dir(folder).expect("it is there").flatten();
+        let folders = all.map(|entry| entry.path()).filter(|path| path.is_dir());
+        Vec::from_iter(folders.collect::<std::collections::BTreeSet<_>>())
+    };
+    ask(&mut client, &["SET", "key", "1"]);
+    assert_eq!(keep("1"), Some(0));
+    let whole = backups().remove(0);
+    ask(&mut client, &["DEL", "key"]);
+    assert_eq!(ask(&mut client, &["SET", IMPORT_MARK, MARK]), "OK");
+    assert_eq!((keep("1"), backups().len()), (Some(3), 2));
+
+    let refused = quorate(&["restore", "--replace"], folder, Some(node));
+    let said = String::from_utf8_lossy(&refused.stderr);
+    assert!(
+        !refused.status.success() && said.contains(&*whole.to_string_lossy()),
+        "{said}"
+    );
+    succeed(&["restore", "--replace"], &whole, Some(node));
+    assert_eq!(number(&mut client, "key"), 1);
+    assert_eq!((keep("2"), backups().len()), (Some(0), 3));
+    assert_eq!((keep("1"), backups().len()), (Some(0), 1));
 }

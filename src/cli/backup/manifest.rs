@@ -155,7 +155,18 @@ impl Manifest {
     /// What the backup has, for a user.
     #[must_use]
     pub fn summary(&self) -> String {
-        format!("{} keys, {} bytes", self.keys(), self.bytes())
+        let partial = if self.is_partial() {
+            " (taken during an import or restore)"
+        } else {
+            ""
+        };
+        format!("{} keys, {} bytes{partial}", self.keys(), self.bytes())
+    }
+
+    /// See [`Contents::is_partial`].
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.files.iter().any(|file| file.contents.is_partial)
     }
 
     #[must_use]

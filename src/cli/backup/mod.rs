@@ -37,6 +37,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::{ProgressBar, ProgressStyle};
+use quorate::base::protection::IMPORT_MARK;
 use quorate::host::{Urgency, background, random_u64};
 
 use self::directory::Directory;
@@ -168,6 +169,12 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         .finish(&manifest)
         .map_err(|e| format!("cannot save the backup: {e}"))?;
     let record = async || {
+        if manifest.is_partial() {
+            return out::error(format_args!(
+                "warning: an import or restore is not complete, so this backup may lack keys, and counts neither for --keep nor as the \
+                 cluster's last one. Finish that, or give it up with `DEL {IMPORT_MARK}`"
+            ));
+        }
         if let Err(why) = take::record(&options.nodes, nodes, &manifest).await {
             out::error(format_args!(
                 "warning: the backup is complete, but the cluster has not recorded its time: {why}"
@@ -191,6 +198,9 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         FeedPosition::lines(&manifest.feeds)
     ));
     record().await;
+    if options.keep.is_some() && manifest.is_partial() {
+        return Ok(ExitCode::from(3));
+    }
     if let Some(count) = options.keep
         && let Err(e) = shelf.keep(count as usize, &manifest)
     {

@@ -88,6 +88,11 @@ pub fn run(options: &RestoreOptions) -> ExitCode {
 /// Says which backup is restored, and refuses one that the user can hardly mean.
 fn announce(stored: Stored) -> Result<Stored, String> {
     let name = &stored.name;
+    if let Some(other) = stored.whole_predecessor() {
+        return Err(format!(
+            "the newest backup, {name}, was taken during an import or restore, and may lack keys. Name the one to restore, such as {other}"
+        ));
+    }
     match stored.larger_predecessor() {
         Some(other) if stored.manifest.keys() == 0 => {
             return Err(format!(

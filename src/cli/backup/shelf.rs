@@ -14,6 +14,8 @@ use crate::cli::out;
 
 /// An unfinished backup in a bucket counts as abandoned after a day.
 const ABANDONED_MS: u64 = 86_400_000;
+/// A backup that is so much later than the new one isn't that of an overlapping job: a clock was or is wrong.
+const FUTURE_MS: u64 = 86_400_000;
 
 pub enum Shelf {
     Directory(Directory),
@@ -85,11 +87,15 @@ impl Shelf {
         names.retain(|name| manifest::is_name(name) && *name != own);
         let (mut kept, mut expired) = (1, Vec::new());
         for name in names.into_iter().rev() {
-            match is_complete(&place.join(&name), &new.cluster)? {
-                true if kept < count => kept += 1,
+            match complete(&place.join(&name), &new.cluster)? {
+                Some(found) if found.time > new.time + FUTURE_MS => out::error(format_args!(
+                    "warning: {} is dated in the future, so `restore` takes it for the newest. Rename or delete it",
+                    place.join(&name)
+                )),
+                Some(found) if kept < count => kept += usize::from(!found.is_partial()),
                 // Of two jobs that overlap, the earlier must not delete the later one's backup.
-                true if name < own => expired.push((name, true)),
-                false if name < abandoned => expired.push((name, false)),
+                Some(_) if name < own => expired.push((name, true)),
+                None if name < abandoned => expired.push((name, false)),
                 _ => {}
             }
         }
@@ -97,14 +103,16 @@ impl Shelf {
     }
 }
 
-/// Whether a folder has a backup of this cluster with all its files.
-fn is_complete(folder: &Place, cluster: &str) -> io::Result<bool> {
+/// The manifest of a folder, if that has a backup of this cluster with all its files.
+fn complete(folder: &Place, cluster: &str) -> io::Result<Option<Manifest>> {
     match Manifest::of_folder(folder) {
-        Ok(Some(found)) => Ok(found.cluster == cluster && found.has_files_among(&folder.list()?)),
-        Ok(None) => Ok(false),
+        Ok(Some(found)) => {
+            Ok((found.cluster == cluster && found.has_files_among(&folder.list()?)).then_some(found))
+        }
+        Ok(None) => Ok(None),
         Err(e) if matches!(e.kind(), ErrorKind::InvalidData | ErrorKind::PermissionDenied) => {
             out::error(format_args!("warning: --keep leaves {folder} alone: {e}"));
-            Ok(false)
+            Ok(None)
         }
         Err(e) => Err(e),
     }

@@ -91,13 +91,22 @@ impl Stored {
         })
     }
 
+    fn readable_older(&self) -> impl Iterator<Item = (&Place, Manifest)> {
+        let older = self.older.iter();
+        older.filter_map(|folder| Some((folder, Manifest::of_folder(folder).ok()??)))
+    }
+
+    /// If this one was taken during an import or restore: the last one beside it that wasn't.
+    pub fn whole_predecessor(&self) -> Option<&Place> {
+        self.manifest.is_partial().then_some(())?;
+        let (folder, _) = self.readable_older().find(|(_, other)| !other.is_partial())?;
+        Some(folder)
+    }
+
     /// Describes the last readable backup of another cluster beside this one, if it has more keys. After a disaster, the nightly job may
     /// have backed up the new cluster before anybody has restored the old one.
     pub fn larger_predecessor(&self) -> Option<String> {
-        let mut older = self
-            .older
-            .iter()
-            .filter_map(|folder| Some((folder, Manifest::of_folder(folder).ok()??)));
+        let mut older = self.readable_older();
         let (folder, other) = older.find(|(_, other)| other.cluster != self.manifest.cluster)?;
         (other.keys() > self.manifest.keys())
             .then(|| format!("{folder} is of an earlier cluster, and has {}", other.summary()))

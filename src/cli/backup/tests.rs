@@ -182,3 +182,12 @@ fn a_url_is_never_taken_for_a_path() {
         assert!(matches!(Place::parse(Path::new(path)), Ok(Place::Disk(_))));
     }
 }
+
+#[test]
+fn backups_that_are_dated_in_the_future_take_no_place_of_those_to_keep() {
+    let dir = tempfile::tempdir().unwrap();
+    let shelf = Shelf::open(dir.path()).unwrap();
+    let all = [30, 1, 2, 3].map(|day| add(&shelf, "ab", day));
+    shelf.keep(2, &manifest("ab", 3)).unwrap();
+    assert_eq!(all.map(|folder| folder.exists()), [true, false, true, true]);
+}

@@ -127,6 +127,18 @@ impl Failure {
             (300..=400, _, Some(region)) => return Failure::fatal(format!("{why}. Set AWS_REGION={region}")),
             (_, "NoSuchBucket", _) => (ErrorKind::Other, ". Create the bucket, or correct its name"),
             (404, ..) => (ErrorKind::NotFound, ""),
+            (_, "InvalidObjectState", _) => (
+                ErrorKind::Other,
+                ". The object is archived: have the storage service restore it first",
+            ),
+            _ if status == 507 || code.contains("Quota") => (
+                ErrorKind::Other,
+                ". Free space there, or raise the bucket's quota",
+            ),
+            _ if code.starts_with("KMS") => (
+                ErrorKind::Other,
+                ". Check the key that encrypts the bucket, and who may use it",
+            ),
             (401 | 403, ..) | (_, "ExpiredToken" | "InvalidToken", _) => (
                 ErrorKind::PermissionDenied,
                 ". Check the credentials (AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN, or the role), their permissions, \

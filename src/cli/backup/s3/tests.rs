@@ -173,6 +173,10 @@ fn a_refusal_is_explained_at_once_and_without_secrets() {
     for (status, code, advice) in [
         ("403 No", "AccessDenied", "AWS_ACCESS_KEY_ID"),
         ("404 No", "NoSuchBucket", "Create the bucket"),
+        ("403 No", "InvalidObjectState", "is archived"),
+        ("507 No", "XMinioStorageFull", "Free space"),
+        ("400 No", "XMinioAdminBucketQuotaExceeded", "quota"),
+        ("400 No", "KMS.DisabledException", "encrypts"),
         (
             "301 No\r\nx-amz-bucket-region: r2",
             "PermanentRedirect",
