@@ -195,6 +195,9 @@ impl Situation<'_> {
         if self.zones.is_empty() || self.zone_rank(self.me) == 0 {
             return why;
         }
+        if self.replicas.iter().all(|it| self.zone_rank(it) > 0) {
+            return format!("no replica is in zone {}, and {why}", self.zones[0]);
+        }
         format!("no replica in zone {} can lead, and {why}", self.zones[0])
     }
 

@@ -100,6 +100,7 @@ impl Steering {
             zones: zones
                 .iter()
                 .flat_map(|text| text.split_ascii_whitespace())
+                .flat_map(|word| word.split_terminator(','))
                 .map(String::from)
                 .collect(),
         };

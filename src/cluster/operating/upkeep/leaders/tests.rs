@@ -73,7 +73,7 @@ fn preferred_zones_outweigh_distance_and_writes_but_not_health() {
     assert_eq!(course(3, &all, &["c", "b"], None).0, [3, 2]);
     let (leaders, why) = course(2, &all, &["nowhere"], None);
     assert!(
-        leaders == [2, 1] && why.starts_with("no replica in zone nowhere can lead"),
+        leaders == [2, 1] && why.starts_with("no replica is in zone nowhere"),
         "{why}"
     );
 }
