@@ -102,7 +102,13 @@ fn show_keys(reply: &Value) -> (String, u8) {
         ""
     };
     let (keys, bytes, age) = (&reply["keys"], size(&reply["bytes"]), span(&reply["age_ms"]));
-    let total = format!("{keys} keys{whose} take an estimated {bytes} for one replica. Counted {age} ago.\n");
+    let (noun, verb) = if *keys == 1 {
+        ("key", "takes")
+    } else {
+        ("keys", "take")
+    };
+    let total =
+        format!("{keys} {noun}{whose} {verb} an estimated {bytes} for one replica. Counted {age} ago.\n");
     if *keys == 0 {
         return with_missing(total, reply);
     }

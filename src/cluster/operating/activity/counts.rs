@@ -44,18 +44,21 @@ struct Counted {
     /// When the keys were copied.
     at: Instant,
     fresh_until: Instant,
+    /// How many slots the shard had.
+    slots: usize,
 }
 
 impl Counts {
-    /// The count of a shard's keys. Runs `walk` unless that count is fresh or under way.
+    /// The count of a shard's keys. Runs `walk` unless that count is fresh or under way. With another number of `slots` it isn't fresh,
+    /// since it would be added to counts of shards that have the same keys now.
     pub(super) async fn get(
         self: &Arc<Self>,
-        shard: GroupId,
+        (shard, slots): (GroupId, usize),
         scope: KeyScope,
         walk: impl Future<Output = Result<KeyCount, String>> + Send + 'static,
     ) -> Result<ActivityReply, String> {
         let id = (shard, scope);
-        if let Some(mut running) = self.begin(&id, walk)? {
+        if let Some(mut running) = self.begin(&id, slots, walk)? {
             // Whether it ends in time or not, the table has the answer.
             let _ = timeout(WAIT, running.changed()).await;
         }
@@ -73,6 +76,7 @@ impl Counts {
     fn begin(
         self: &Arc<Self>,
         id: &Id,
+        slots: usize,
         walk: impl Future<Output = Result<KeyCount, String>> + Send + 'static,
     ) -> Result<Option<watch::Receiver<()>>, String> {
         let (now, mut table) = (Instant::now(), self.table.lock());
@@ -87,19 +91,20 @@ impl Counts {
             return Err("too many users with different rights have had keys counted lately".into());
         }
         let entry = table.entry(id.clone()).or_default();
-        if entry.running.is_none() && !lasts(entry, Duration::ZERO) {
+        let has_moved = entry.last.as_ref().is_some_and(|last| last.slots != slots);
+        if entry.running.is_none() && (has_moved || !lasts(entry, Duration::ZERO)) {
             let (ended, running) = watch::channel(());
             entry.running = Some(running);
             let (counts, id) = (Arc::clone(self), id.clone());
             quorate_host::spawn(async move {
-                counts.run(id, walk).await;
+                counts.run(id, slots, walk).await;
                 drop(ended);
             });
         }
         Ok(entry.running.clone())
     }
 
-    async fn run(&self, id: Id, walk: impl Future<Output = Result<KeyCount, String>>) {
+    async fn run(&self, id: Id, slots: usize, walk: impl Future<Output = Result<KeyCount, String>>) {
         let _turn = self.turn.lock().await;
         let at = Instant::now();
         let result = walk.await.map(Arc::new);
@@ -108,6 +113,7 @@ impl Counts {
         let last = Some(Counted {
             result,
             at,
+            slots,
             fresh_until: Instant::now() + rest.max(FRESH),
         });
         table.insert(id, Entry { last, running: None });
@@ -130,7 +136,10 @@ mod tests {
             })
         };
         Ok(
-            match counts.get(GroupId::Shard(shard), KeyScope::All, walk).await? {
+            match counts
+                .get((GroupId::Shard(shard), 1), KeyScope::All, walk)
+                .await?
+            {
                 ActivityReply::Keys { count, .. } => Some(count.keys),
                 _ => None,
             },
@@ -151,6 +160,16 @@ mod tests {
             "the next one is under way"
         );
         assert_eq!(ask(&counts, 0, 0, 5).await, Ok(Some(4)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_shard_is_counted_again_when_slots_have_moved() {
+        let counts = Arc::default();
+        assert_eq!(ask(&counts, 0, 0, 9).await, Ok(Some(9)));
+        let again = counts.get((GroupId::Shard(0), 2), KeyScope::All, async {
+            Ok(KeyCount::default())
+        });
+        assert!(matches!(again.await, Ok(ActivityReply::Keys { count, .. }) if count.keys == 0));
     }
 
     #[tokio::test(start_paused = true)]

@@ -52,8 +52,12 @@ impl OwnActivity {
         let reply = match request {
             ActivityRequest::Keys(scope) => match router.group(id).filter(|_| !router.is_refilling()) {
                 Some(group) => {
+                    let slots = match id {
+                        GroupId::Shard(shard) => router.map().ring().slots_of(shard),
+                        GroupId::Coordinator(_) => 0,
+                    };
                     self.counts
-                        .get(id, scope.clone(), walk::replica(group, scope))
+                        .get((id, slots), scope.clone(), walk::replica(group, scope))
                         .await
                 }
                 None => Err(format!("this node has no complete replica of {id}")),
