@@ -1,4 +1,7 @@
 //! `quorate health`: asks the node on this machine for its health, at its admin port. Container images have no other program that could.
+//!
+//! A running node keeps its old password and certificate when their files go wrong, and couldn't start again then. A probe that failed
+//! for that reason would have all pods of a cluster killed. So this reads no secret and verifies no certificate; it reveals nothing either.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -7,7 +10,7 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use quorate::config::{NodeSection, Port};
-use quorate::host::tls::{Connector, TlsFiles};
+use quorate::host::tls::Connector;
 use quorate::host::{Network, Stream, Tcp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -60,8 +63,7 @@ impl Check {
 /// The admin port of a node on this machine.
 struct Door {
     address: String,
-    /// With the name, as an address, that the certificates of all nodes have.
-    tls: Option<(Connector, String)>,
+    tls: Option<Connector>,
 }
 
 pub fn run(options: &HealthOptions) -> ExitCode {
@@ -81,8 +83,20 @@ pub fn run(options: &HealthOptions) -> ExitCode {
         .block_on(asking)
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     match answer {
+        Ok((false, text)) if text.is_empty() => {
+            out::error(format_args!(
+                "{}: the node's release doesn't have this check",
+                door.address
+            ));
+            ExitCode::FAILURE
+        }
         Ok((is_healthy, text)) if out::print(&text) && is_healthy => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
+        // TLS gives this kind when the node refuses the certificate of this side, which only a living one can do.
+        Err(e) if matches!(options.check, Check::Live) && e.kind() == io::ErrorKind::InvalidData => {
+            out::error(format_args!("warning: {} responds, but {e}", door.address));
+            ExitCode::SUCCESS
+        }
         Err(e) => {
             out::error(format_args!("{}: {e}", door.address));
             ExitCode::FAILURE
@@ -92,7 +106,7 @@ pub fn run(options: &HealthOptions) -> ExitCode {
 
 impl Door {
     fn find(options: &HealthOptions) -> Result<Door, String> {
-        let (id, section, tls) = match options.source.find_existing()?.role {
+        let (id, section, tls) = match options.source.without_secrets().find_existing()?.role {
             Role::Bootstrap(config, id) => (
                 id,
                 config.node(id).map_err(|e| e.to_string())?.clone(),
@@ -100,15 +114,11 @@ impl Door {
             ),
             Role::Joins(node) => (0, node.section, node.tls),
         };
-        let files = TlsFiles {
-            authority: tls.authority.clone(),
-            certificate: tls.certificate_of(id),
-        };
-        let connector = tls.covers(Port::Admin).then(|| Connector::new(&files));
-        let connector = connector.transpose().map_err(|e| e.to_string())?;
+        let certificate = tls.certificate_of(id);
+        let connector = (tls.covers(Port::Admin)).then(|| Connector::unverified(certificate.as_ref()));
         Ok(Door {
             address: address(&section),
-            tls: connector.map(|connector| (connector, format!("{}:0", tls.node_name))),
+            tls: connector.transpose().map_err(|e| e.to_string())?,
         })
     }
 
@@ -123,14 +133,9 @@ impl Door {
     }
 
     async fn connect(&self) -> io::Result<Stream> {
-        let stream = Tcp.connect(&self.address).await?;
-        let Some((connector, name)) = &self.tls else {
-            return Ok(stream);
-        };
-        match connector.secure(stream, name).await {
-            Ok(stream) => Ok(stream),
-            // Certificates that weren't made for the links between nodes have only the host's name.
-            Err(_) => connector.connect(&self.address).await,
+        match &self.tls {
+            Some(connector) => connector.connect(&self.address).await,
+            None => Tcp.connect(&self.address).await,
         }
     }
 }

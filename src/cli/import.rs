@@ -215,16 +215,23 @@ pub async fn carry_out(
 ) -> Result<ExitCode, String> {
     let (stop, stopped) = watch::channel(0);
     let progress = Progress(ProgressBar::new(0));
+    let follows = how.follow == Follow::UntilStopped;
     let job = Job::new(target(options, nodes).await?, how, &progress, stopped);
     let importing = import(&job);
     let mut interrupt = signal(SignalKind::interrupt()).map_err(|e| e.to_string())?;
     let mut terminate = signal(SignalKind::terminate()).map_err(|e| e.to_string())?;
     // The third signal ends the program at once.
     let signals = async {
-        for _ in 0..3 {
+        for count in 1..=3 {
             tokio::select! {
                 _ = interrupt.recv() => {}
                 _ = terminate.recv() => {}
+            }
+            // The next step needs the source, which may be lost.
+            if follows && count < 3 {
+                progress.say(&format!(
+                    "signal {count} of 3: the third ends the import at once, without a switch"
+                ));
             }
             stop.send_modify(|asked| *asked += 1);
         }

@@ -77,6 +77,9 @@ pub struct Source {
     /// Whether host names are looked up, to choose between IPv4 and IPv6.
     #[arg(skip)]
     resolves: bool,
+    /// Whether the variables for passwords and secrets count as not set.
+    #[arg(skip)]
+    ignores_secrets: bool,
 }
 
 /// The settings of the node on this machine.
@@ -126,10 +129,19 @@ impl Source {
     /// Text for the user.
     pub fn find(&self) -> Result<Found, String> {
         let default = Some(Path::new(DEFAULT_FILE)).filter(|file| file.exists());
-        self.find_in(
-            self.config.as_deref().or(default),
-            &Variables::new(std::env::vars_os()),
-        )
+        let mut variables = Variables::new(std::env::vars_os());
+        if self.ignores_secrets {
+            variables.forget_secrets();
+        }
+        self.find_in(self.config.as_deref().or(default), &variables)
+    }
+
+    /// For a command that needs no password or secret, and must work although their files are wrong.
+    pub fn without_secrets(&self) -> Source {
+        Source {
+            ignores_secrets: true,
+            ..self.clone()
+        }
     }
 
     /// As [`Source::find`], for `quorate server`. `listens`: it doesn't just check.

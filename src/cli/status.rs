@@ -172,15 +172,14 @@ fn objects(answers: &Answers) -> String {
 /// What is wrong, the worst first, with what to do about it. Empty if nothing is wrong, or if no node answers, which the table shows.
 fn troubles(answers: &Answers, verdict: &Verdict) -> String {
     let problems = &verdict.findings;
-    let Some(worst) = problems.first() else {
-        return String::new();
-    };
-    if answers.iter().all(|(_, answer)| answer.is_err()) {
+    if problems.is_empty() || answers.iter().all(|(_, answer)| answer.is_err()) {
         return String::new();
     }
-    let mut lines = vec![format!("{}.", worst.what), format!("  {}", worst.look)];
-    let others = problems[1..].iter().take(TROUBLES_MAX);
-    lines.extend(others.map(|problem| format!("{}.", problem.what)));
+    let mut lines = Vec::new();
+    for problem in problems.iter().take(TROUBLES_MAX + 1) {
+        lines.push(format!("{}.", problem.what));
+        lines.extend(Some(format!("  {}", problem.look)).filter(|advice| !lines.contains(advice)));
+    }
     if problems.len() > TROUBLES_MAX + 1 {
         lines.push(format!("{} more problems.", problems.len() - TROUBLES_MAX - 1));
     }
@@ -445,6 +444,16 @@ mod tests {
         );
         let said = troubles(&answers, &verdict(&facts::gather(&answers, &[], &[])));
         assert!(said.starts_with("No leader for shard-09"), "{said}");
+    }
+
+    #[test]
+    fn each_problem_has_its_advice_unless_another_had_the_same() {
+        let unfit = |node: u64| json!({"node": node, "disk": {"refuses": true}, "start_obstacles": [format!("file {node} is gone")]});
+        let answers = [1, 2].map(|node| (format!("{node}:1"), Ok(unfit(node))));
+        let said = troubles(&answers, &verdict(&facts::gather(&answers, &[], &[])));
+        let counts =
+            ["Free space", "file 1 is gone", "file 2 is gone"].map(|text| said.matches(text).count());
+        assert_eq!(counts, [1; 3], "{said}");
     }
 
     #[test]

@@ -32,6 +32,10 @@ pub struct Variables {
     empty: Vec<String>,
 }
 
+fn is_secret(name: &str) -> bool {
+    ["REQUIREPASS", "PEERS_SECRET"].contains(&name.trim_end_matches(FILE))
+}
+
 impl Variables {
     pub fn new(all: impl IntoIterator<Item = (OsString, OsString)>) -> Variables {
         let named = |(name, value): (OsString, _)| {
@@ -49,10 +53,12 @@ impl Variables {
 
     /// A warning for each password or secret that is empty, since a template has probably failed to fill it in.
     pub fn empty_secrets(&self) -> impl Iterator<Item = String> {
-        let is_secret =
-            |name: &&String| ["REQUIREPASS", "PEERS_SECRET"].contains(&name.trim_end_matches(FILE));
-        let secrets = self.empty.iter().filter(is_secret);
+        let secrets = self.empty.iter().filter(|name| is_secret(name));
         secrets.map(|name| format!("{PREFIX}{name} is empty, so it counts as not set and protects nothing"))
+    }
+
+    pub fn forget_secrets(&mut self) {
+        self.set.retain(|name, _| !is_secret(name));
     }
 
     /// The files that variables name.

@@ -31,7 +31,14 @@ fn note_key(name: &str) -> Vec<u8> {
 
 /// `None` if the copy is missing, torn or damaged.
 fn read(disk: &dyn Disk, name: &str) -> io::Result<Option<Vec<u8>>> {
-    let file = disk.read(&format!("{COPIES}/{name}"))?.unwrap_or_default();
+    let path = format!("{COPIES}/{name}");
+    let named = |e: io::Error| match e.kind() {
+        ErrorKind::PermissionDenied => {
+            io::Error::new(e.kind(), format!("{}/{path} can't be read: {e}", disk.place()))
+        }
+        _ => e,
+    };
+    let file = disk.read(&path).map_err(named)?.unwrap_or_default();
     let value = &file[..file.len().saturating_sub(size_of::<u32>())];
     Ok((sealed(value) == file).then(|| value.to_vec()))
 }
@@ -52,9 +59,9 @@ fn is_damage(error: &io::Error) -> bool {
 }
 
 impl Store {
-    /// Whether a start would find the store, or could rebuild it.
+    /// Whether a start would find the store, or could rebuild it. It reads the copies in either case.
     pub(super) fn would_open(&self) -> io::Result<bool> {
-        Ok(self.db.is_in_place()? || !read_all(self.disk.as_ref())?.is_empty())
+        Ok(!read_all(self.disk.as_ref())?.is_empty() || self.db.is_in_place()?)
     }
 
     /// Durable when this returns.

@@ -195,12 +195,20 @@ fn changes_of_the_data_directory_are_obstacles_exactly_if_a_restart_fails() {
     fn protect(node: &Lone) {
         fs::set_permissions(node.path(SEGMENT), Permissions::from_mode(0o400)).expect("it is ours");
     }
+    fn hide_copy(node: &Lone) {
+        fs::set_permissions(
+            node.path("data/node-1/store-copy/map"),
+            Permissions::from_mode(0o000),
+        )
+        .expect("it is ours");
+    }
     let binds_us = !rustix::process::geteuid().is_root();
     #[rustfmt::skip]
     let cases: &[Case] = &[
         ("deleted", |node| remove(node, DATA), Some("node-1 was deleted")),
         ("replaced", replace, Some("node-1 was deleted, moved, replaced")),
         ("unwritable", protect, binds_us.then_some("0001.seg can't be read and written")),
+        ("unreadable copy", hide_copy, binds_us.then_some("store-copy/map can't be read")),
         ("no segment", |node| remove(node, SEGMENT), Some("0001.seg is missing")),
         ("short segment", |node| open(node.path(SEGMENT)).set_len(1 << 20).expect("it can be cut"), Some("0001.seg was truncated")),
         ("older segment", restore_older_segment, Some("0001.seg lacks frames")),
@@ -262,8 +270,7 @@ fn a_secret_that_the_peers_refuse_is_an_obstacle_until_it_is_put_right() {
         nodes.said(joined).contains("no longer an obstacle").then_some(())
     });
     assert_eq!(eventually("the node answers", PATIENCE, || of(joined)), [""; 0]);
-    let logged = [1, 2, 3, joined].map(|node| nodes.said(node).matches("would not start again").count());
-    assert_eq!(logged, [0, 0, 0, 1]);
+    assert_eq!(nodes.said(joined).matches("would not start again").count(), 1);
 }
 
 #[test]
@@ -284,4 +291,52 @@ fn check_reads_the_files_that_a_start_reads() {
         rename(&node, "away", file);
     }
     assert!(!node.path("data").exists());
+}
+
+/// The bug: Kubernetes would have killed all pods for a mistake in their secret, with which none could start again.
+#[test]
+fn probes_pass_while_the_files_for_the_next_start_are_wrong() {
+    let mut node = Lone::prepare();
+    node.edit("ports = ['peer']", "ports = ['peer', 'admin']");
+    node.start().expect("it starts");
+    for file in ["password", "authority.pem", "node.key"] {
+        remove(&node, file);
+        for check in ["live", "ready"] {
+            let mut probe = node.command(node.path("quorate"));
+            probe.args(["health", check, "--config=quorate.toml", "--node=1"]);
+            let ran = probe.env("QUORATE_REQUIREPASS_FILE", "password").output();
+            assert!(
+                ran.as_ref().is_ok_and(|ran| ran.status.success()),
+                "{check} without {file}: {ran:?}"
+            );
+        }
+    }
+}
+
+/// The bug: a node never asked its peers again while its own files stayed the same.
+#[test]
+fn a_node_notices_that_a_peer_has_begun_to_refuse_it() {
+    let mut nodes = Nodes::prepare(|text| text);
+    let file = |node: u64| nodes.dir.path().join(format!("{node}.secret"));
+    let files = [1, 2, 3].map(file);
+    for (node, file) in (1..).zip(&files) {
+        fs::write(file, "r".repeat(32)).expect("it can be written");
+        let args = vec![format!("--set=peers_secret_file={}", file.display())];
+        nodes.launches.insert(
+            node,
+            Launch {
+                args,
+                ..Launch::default()
+            },
+        );
+    }
+    nodes.start_all();
+    fs::write(&files[0], "w".repeat(32)).expect("it can be written");
+    eventually("node 2 would get no link to node 1", PATIENCE, || {
+        let found = obstacles(&nodes.status(2)?);
+        found
+            .iter()
+            .any(|one| one.contains("no link to node 1"))
+            .then_some(())
+    });
 }

@@ -1,5 +1,8 @@
 //! All tools show the same verdict (promise P30), and leaders go to the zones that the operator prefers.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use serde_json::Value;
 
 use test_support::admin_port::admin;
@@ -107,7 +110,7 @@ fn a_zone_with_a_quorum_is_named_and_leaders_go_to_the_preferred_zone() {
     });
     let set = nodes
         .client(1)
-        .call(&["CONFIG", "SET", "leader-zones", "b a"])
+        .call(&["CONFIG", "SET", "leader-zones", "b, a"])
         .expect("it is up");
     assert!(set.is_ok(), "{set:?}");
     eventually("node 3 leads all groups, and says why", READY, || {
@@ -120,4 +123,60 @@ fn a_zone_with_a_quorum_is_named_and_leaders_go_to_the_preferred_zone() {
         (rows.iter().all(|row| row["leader"] == 3 && row["zone"] == "b") && rows.iter().any(is_explained))
             .then_some(())
     });
+}
+
+/// The bug: only a node that had been restarted was ever taken to be catching up.
+#[test]
+fn no_node_may_stop_while_another_lags_after_a_pause() {
+    allow_elections();
+    let mut nodes = start_in_zones(["a", "b", "c"]);
+    let mut client = nodes.client(1);
+    let set = client.call(&["CONFIG", "SET", "leader-zones", "a"]);
+    assert!(set.is_ok_and(|reply| reply.is_ok()));
+    let groups = |nodes: &Nodes, node| nodes.status(node)?["groups"].as_array().cloned();
+    eventually("node 1 leads all groups", READY, || {
+        groups(&nodes, 1)?
+            .iter()
+            .all(|it| it["leader"] == 1)
+            .then_some(())
+    });
+    wait_all_may_stop(&nodes);
+    nodes.signal(3, "STOP");
+    let value = "x".repeat(1 << 20);
+    for key in 0..200 {
+        eventually("a value is written", READY, || {
+            let set = client.call(&["SET", &key.to_string(), &value]);
+            set.is_ok_and(|reply| reply.is_ok()).then_some(())
+        });
+    }
+    let entries = |nodes: &Nodes, node, field: &str| -> Option<u64> {
+        groups(nodes, node)?.iter().map(|it| it[field].as_u64()).sum()
+    };
+    let written = eventually("node 1 answers", READY, || entries(&nodes, 1, "applied"));
+    let may_stop = |nodes: &Nodes| admin(nodes, 1, "/health/stop").0 == 200;
+    eventually("node 3 is missed", READY, || (!may_stop(&nodes)).then_some(()));
+    nodes.signal(3, "CONT");
+    eventually("node 1 may stop again", READY, || may_stop(&nodes).then_some(()));
+    let has = eventually("node 3 answers", READY, || entries(&nodes, 3, "last_log"));
+    // The last ones may be too recent to count.
+    assert!(has + 100 >= written, "node 3 has {has} of {written} entries");
+}
+
+#[test]
+fn no_node_may_stop_while_another_is_stopping() {
+    allow_elections();
+    let mut nodes = start_in_zones(["a", "b", "c"]);
+    wait_all_may_stop(&nodes);
+    let set = nodes.client(3).call(&["SET", "large", &"x".repeat(16 << 20)]);
+    assert!(set.is_ok_and(|reply| reply.is_ok()));
+    // The node waits some seconds for this client to take the rest.
+    let mut slow = TcpStream::connect(nodes.address(3)).expect("it is up");
+    slow.write_all(b"GET large\r\n").expect("it is up");
+    slow.read_exact(&mut [0]).expect("the reply begins");
+    nodes.signal(3, "TERM");
+    let code = eventually("node 1 knows", READY, || {
+        let (code, text) = admin(&nodes, 1, "/health/stop");
+        text.contains("Node 3 is stopping").then_some(code)
+    });
+    assert_eq!(code, 503);
 }

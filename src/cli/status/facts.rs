@@ -76,6 +76,10 @@ pub fn gather(answers: &Answers, addresses: &[String], ids: &[u64]) -> Facts {
         lost,
         unwritable: unwritable(answers),
         unarchived: unarchived(answers),
+        // A replica that is behind makes the lag look longer.
+        standby_lag_s: statuses(answers)
+            .filter_map(|it| it["standby"]["lag_s"].as_u64())
+            .min(),
     }
 }
 

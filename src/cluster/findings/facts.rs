@@ -21,6 +21,8 @@ pub struct Facts {
     pub unwritable: Vec<FullGroup>,
     /// Groups that no node archives, in a cluster with an archive.
     pub unarchived: Vec<String>,
+    /// If the cluster is a standby: how old its data may be, in seconds.
+    pub standby_lag_s: Option<u64>,
 }
 
 /// The part of the facts that tells which nodes are usable.

@@ -36,6 +36,7 @@ pub enum Fault {
     Silent(String),
     /// It is starting, and waits for this.
     Starting(String),
+    Stopping,
     /// One of its replicas is still replaying its log, as this sentence says.
     Replaying(String),
     /// It has lost its data, and gets it from the others.
@@ -44,6 +45,8 @@ pub enum Fault {
     CatchingUp(u64),
     /// It would not start again with its data, as these sentences say.
     WouldNotStart(Vec<String>),
+    /// It lacks committed entries of groups that these nodes lead.
+    Lagging(Vec<NodeId>),
     /// Its clock is ahead by so many seconds (negative: behind).
     ClockOff(i64),
     /// One of its links is relayed, or it is recovering from a sickness.
@@ -92,10 +95,12 @@ impl Fault {
             Fault::Isolated(_) => ("isolated", Danger, Unfit),
             Fault::Silent(_) => ("silent", Danger, Unfit),
             Fault::Starting(_) => ("starting", Danger, Unfit),
+            Fault::Stopping => ("stopping", Danger, Unfit),
             Fault::Replaying(_) => ("replaying", Danger, Unfit),
             Fault::Refilling => ("refilling", Danger, Unfit),
             Fault::CatchingUp(_) => ("catching_up", Danger, Behind),
             Fault::WouldNotStart(_) => ("would_not_start", Danger, Fit),
+            Fault::Lagging(_) => ("lagging", Warning, Behind),
             Fault::ClockOff(_) => ("clock_off", Warning, Fit),
             Fault::Impaired(link) if link.peer.is_some() => ("link_relayed", Warning, Fit),
             Fault::Impaired(_) => ("recovering", Warning, Unfit),
@@ -135,11 +140,19 @@ pub(super) fn of_nodes(facts: &NodeFacts) -> BTreeMap<NodeId, Vec<Fault>> {
             )],
             Contact::Answers | Contact::Late | Contact::Returning => Vec::new(),
         };
+        // Once it is silent, that is all there is to say.
+        if member.report.stopping && faults.is_empty() {
+            faults.push(Fault::Stopping);
+        }
         faults.extend(of_report(&member.report));
         faults.extend(isolation(facts, id, member));
         let own = facts.sick.iter().filter(|sick| sick.node == id);
         faults.extend(own.map(Fault::of_sickness));
         faults.retain(|fault| !is_symptom(facts, id, fault));
+        // Whatever else keeps it out of quorums explains its lag.
+        if standing(member, &faults) == Standing::Fit {
+            faults.extend(lag(facts, id));
+        }
         faults.sort();
         (id, faults)
     };
@@ -172,6 +185,20 @@ fn isolation(facts: &NodeFacts, id: NodeId, member: &Member) -> Option<Fault> {
         .filter(|peer| *peer != id && !linked.contains(peer))
         .collect();
     (!unlinked.is_empty()).then_some(Fault::Isolated(unlinked))
+}
+
+/// A leader that doesn't answer or is isolated has probably been replaced, and what it says of its followers is out of date.
+fn lag(facts: &NodeFacts, id: NodeId) -> Option<Fault> {
+    let says_so = |(leader, it): &(&NodeId, &Member)| {
+        it.report.lagging.contains(&id) && it.runs() && isolation(facts, **leader, it).is_none()
+    };
+    let leaders: Vec<NodeId> = facts
+        .members
+        .iter()
+        .filter(says_so)
+        .map(|(&leader, _)| leader)
+        .collect();
+    (!leaders.is_empty()).then_some(Fault::Lagging(leaders))
 }
 
 /// Whether a sickness explains this fault of a node.

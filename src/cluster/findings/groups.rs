@@ -7,6 +7,9 @@ use super::words::{groups, listed, nodes};
 use super::{Finding, Severity};
 use quorate_base::NodeId;
 
+/// While an import follows its source, the lag is a few seconds.
+const STANDBY_LAG_S: u64 = 60;
+
 fn finding(severity: Severity, cause: &str, culprit: String, what: String, look: &str) -> Finding {
     Finding {
         severity,
@@ -37,7 +40,22 @@ pub(super) fn findings(facts: &Facts) -> Vec<Finding> {
     all.chain(refusal(&facts.unwritable))
         .chain(ahead.map(log_time_ahead))
         .chain(unarchived(&facts.unarchived))
+        .chain(facts.standby_lag_s.and_then(standby_behind))
         .collect()
+}
+
+fn standby_behind(seconds: u64) -> Option<Finding> {
+    let what = format!("This standby may lack the changes of the last {seconds} s");
+    let look = "Check that `quorate import --follow` runs and reaches its source. If the source is lost, see docs/standby.md.";
+    (seconds >= STANDBY_LAG_S).then(|| {
+        finding(
+            Severity::Warning,
+            "standby_behind",
+            "the import".into(),
+            what,
+            look,
+        )
+    })
 }
 
 /// One finding for all groups that miss the same nodes. `count`: the number of the cluster's groups.

@@ -68,9 +68,11 @@ impl Stopping<'_> {
             .into_iter()
             .filter(|node| !gone.contains(node) && !self.is_fit(*node))
             .collect();
-        let because = match &unfit[..] {
-            [] => String::new(),
-            unfit => format!(", since {} can't be counted on", nodes(unfit)),
+        let mut relays = self.facts.nodes.sick.iter().filter_map(|link| link.relay);
+        let because = match (&unfit[..], relays.find(|relay| gone.contains(relay))) {
+            ([], None) => String::new(),
+            ([], Some(relay)) => format!(", since node {relay} relays a link"),
+            (unfit, _) => format!(", since {} can't be counted on", nodes(unfit)),
         };
         Some(format!("{} would have no quorum{because}", self.named(&broken)))
     }

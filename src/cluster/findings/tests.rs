@@ -83,7 +83,7 @@ type Breaks = fn(&mut Facts);
 
 #[test]
 fn whatever_takes_a_node_out_of_quorums_is_unsafe_and_keeps_the_others_running() {
-    let all: [(&str, Breaks); 11] = [
+    let all: [(&str, Breaks); 12] = [
         ("silent", |it| {
             member(it, 3).contact = Contact::Silent("refused".into());
         }),
@@ -91,6 +91,7 @@ fn whatever_takes_a_node_out_of_quorums_is_unsafe_and_keeps_the_others_running()
         ("starting", |it| {
             member(it, 3).contact = Contact::Starting("loading".into());
         }),
+        ("stopping", |it| report(it, 3).stopping = true),
         ("isolated", |it| report(it, 3).connected = Some(Vec::new())),
         ("refilling", |it| report(it, 3).refilling = true),
         ("halted", |it| report(it, 3).halted.push("halted".into())),
@@ -165,9 +166,9 @@ fn a_relay_has_to_stay() {
     facts.nodes.sick.push(Sick::Link(detour).into());
     assert_eq!(stoppable(&facts), [1, 2]);
     assert!(
-        verdict(&facts)
-            .why_wait
-            .is_some_and(|why| why.starts_with("without node 3"))
+        verdict(&facts).why_wait.is_some_and(
+            |why| why.starts_with("without node 3") && why.ends_with("since node 3 relays a link")
+        )
     );
 }
 
@@ -364,5 +365,31 @@ fn the_worst_comes_first_and_a_cause_before_its_outage() {
     assert_eq!(
         said(&facts)[0],
         "Writes are refused: the disks of nodes 1 and 2 are full, and 1 group has no quorum with free space"
+    );
+}
+
+#[test]
+fn a_follower_counts_only_while_no_working_leader_says_that_it_lags() {
+    let mut facts = cluster("---");
+    report(&mut facts, 1).lagging = vec![3];
+    assert_eq!(said(&facts), ["Node 3 lags behind the groups led by node 1"]);
+    assert_eq!(stoppable(&facts), [3]);
+    assert!(verdict(&facts).why_wait.is_some());
+    report(&mut facts, 1).connected = Some(Vec::new());
+    assert_eq!(stoppable(&facts), [1]);
+}
+
+#[test]
+fn a_standby_is_reported_once_it_is_a_minute_behind() {
+    let lagging = |seconds| {
+        said(&Facts {
+            standby_lag_s: Some(seconds),
+            ..cluster("---")
+        })
+    };
+    assert_eq!(lagging(5), [""; 0]);
+    assert_eq!(
+        lagging(90),
+        ["This standby may lack the changes of the last 90 s"]
     );
 }

@@ -33,12 +33,14 @@ impl Fault {
             Fault::Isolated(from) => format!("{upper} is isolated: it has no connection to {}", nodes(from)),
             Fault::Silent(why) => format!("No answer from {node}: {why}"),
             Fault::Starting(why) => format!("{upper} is starting and catching up: {why}"),
+            Fault::Stopping => format!("{upper} is stopping"),
             Fault::Refilling => {
                 format!("The data of {node} was lost, and it is being refilled from its peers")
             }
             Fault::CatchingUp(seconds) => {
                 format!("{upper} has been catching up with its groups for {seconds} s")
             }
+            Fault::Lagging(leaders) => format!("{upper} lags behind the groups led by {}", nodes(leaders)),
             Fault::WouldNotStart(_) => format!("{upper} would not start again with all its data"),
             Fault::ClockOff(by) => {
                 let direction = if *by < 0 { "behind" } else { "ahead" };
@@ -97,10 +99,14 @@ impl Fault {
             Fault::Starting(_) => {
                 "It will serve clients as soon as it has caught up. If this persists, check what it is waiting for, and its log."
             }
+            Fault::Stopping => "Stop no other node until it runs again and has caught up.",
             Fault::Refilling => {
                 "This needs a quorum without this node: start any node that is down, and stop no others until it has finished."
             }
             Fault::WouldNotStart(obstacles) => return format!("Repair this before it stops: {}.", obstacles.join("; ")),
+            Fault::Lagging(_) => {
+                "Stop no other node until it has caught up. If this persists, check its disk, its CPU load and its links' bandwidth."
+            }
             Fault::ClockOff(_) => "Correct that machine's clock, and keep it synchronized with NTP.",
             Fault::ArchiveFails(why) => return format!("Repair the archive's directory, or free space there: {why}."),
             Fault::ArchiveLow(_) => "Enlarge that disk, or lower `days` under [archive].",
@@ -131,6 +137,8 @@ impl Fault {
             }
             Fault::ClockOff(by) => return Some(format!("clock off by {by} s")),
             Fault::CertificateExpires(..) => "certificate expires soon",
+            Fault::Stopping => "stopping",
+            Fault::Lagging(_) => "lagging",
             Fault::MemoryLow(_) => "memory nearly full",
             Fault::DiskLow(_) => "disk nearly full",
             Fault::ArchiveLow(_) => "archive nearly full",

@@ -24,6 +24,10 @@ pub struct Report {
     pub refilling: bool,
     /// It has not had all that its groups had committed since it started.
     pub catching_up: bool,
+    /// It has been told to stop.
+    pub stopping: bool,
+    /// The voters of groups that it leads which lack entries that were committed half a second ago.
+    pub lagging: Vec<NodeId>,
     /// If it is new and has not seen the cluster whole yet: what is missing.
     pub stands_in: Option<String>,
     pub memory: MemoryStatus,

@@ -17,6 +17,7 @@ use crate::operating::copies::Copies;
 use crate::operating::sentinel::HostMasters;
 use crate::operating::services::settings::LocalSettings;
 use crate::operating::upkeep::coverage::Coverage;
+use crate::operating::upkeep::lagging::Lagging;
 use crate::operating::upkeep::leader_watch::LeaderWatch;
 use crate::operating::upkeep::moving::Progress;
 use crate::operating::upkeep::obstacles::Obstacles;
@@ -68,6 +69,9 @@ pub(crate) struct NodeState {
     pub is_new: Arc<AtomicBool>,
     /// Whether it has had, since its start, all that its groups had committed.
     pub has_caught_up: Arc<AtomicBool>,
+    /// Whether it has been told to stop.
+    pub is_stopping: Arc<AtomicBool>,
+    pub lagging: Arc<Lagging>,
     /// Bytes of replies that wait for clients to take them.
     pub unread_replies: Arc<AtomicU64>,
     /// Blocked clients that wait for keys of the shards led here.
@@ -160,6 +164,8 @@ impl NodeState {
             shared_settings: config.own_changes().is_none().then(|| Arc::new(config.shared())),
             is_new: Arc::default(),
             has_caught_up: Arc::default(),
+            is_stopping: Arc::default(),
+            lagging: Arc::default(),
             unread_replies: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
             contention: Arc::default(),

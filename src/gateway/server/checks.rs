@@ -17,7 +17,8 @@ use crate::access::configured::Configured;
 use quorate_base::NodeId;
 use quorate_cluster::Running;
 use quorate_config::{AccessSection, Config, NodeSection, PeersSection, TlsSection};
-use quorate_host::{Tcp, is_shortage, system_clock};
+use quorate_host::tls::FileError;
+use quorate_host::{Tcp, is_shortage};
 use quorate_raft::{Unanswered, node_at};
 
 /// Time for a peer to accept or refuse this node. Less than [`node_at`] waits, so that a slow peer isn't taken for one that refuses.
@@ -34,14 +35,22 @@ pub fn check_files(
     node: NodeId,
 ) -> Vec<String> {
     let users = Configured::read(access).map_err(ServerError::Access).err();
-    let security = Security::load(tls, peers, node).map_err(ServerError::File).err();
+    let security = usable_security(tls, peers, node).map_err(ServerError::File).err();
     users.iter().chain(&security).map(ToString::to_string).collect()
+}
+
+/// A node starts with a certificate that has expired, but nobody can use it then.
+fn usable_security(tls: &TlsSection, peers: &PeersSection, node: NodeId) -> Result<Security, FileError> {
+    let security = Security::load(tls, peers, node)?;
+    security.credentials().map(|all| all.check()).transpose()?;
+    Ok(security)
 }
 
 /// Checks the configs with which a running node would start again.
 pub struct NextStart {
-    /// A checksum of the certificates and secrets with which the node has started, or which its peers have last accepted.
-    accepted: Mutex<Option<u64>>,
+    /// A checksum of the certificates and secrets with which the node has started, or which its peers have last accepted, and the peers'
+    /// own obstacles then. A peer that has got another CA or secret notices that first, and may refuse this node from then on.
+    accepted: Mutex<(u64, Vec<String>)>,
     /// The last checksum that a peer has refused, with the first words for that: the error may differ from one attempt to the next.
     refused: Mutex<Option<(u64, String)>>,
 }
@@ -50,11 +59,8 @@ impl NextStart {
     /// For a node that is about to start with this config.
     #[must_use]
     pub fn after(config: &Config, id: NodeId) -> NextStart {
-        // The start reports an error.
-        let security = Security::load(&config.tls, &config.peers, id).ok();
-        let accepted = Mutex::new(security.map(|security| checksum(config, id, &security)));
         NextStart {
-            accepted,
+            accepted: Mutex::new((checksum(config, id), Vec::new())),
             refused: Mutex::default(),
         }
     }
@@ -78,8 +84,8 @@ impl NextStart {
             }
         }
         // Otherwise `check_files` has said why.
-        if let Ok(security) = Security::load(&next.tls, &next.peers, id) {
-            let sum = checksum(next, id, &security);
+        if let Ok(security) = usable_security(&next.tls, &next.peers, id) {
+            let sum = checksum(next, id);
             found.extend(runtime.block_on(self.ask_peers(running, &security, sum)));
         }
         Ok(found)
@@ -87,7 +93,8 @@ impl NextStart {
 
     /// Only the peers can tell whether they would accept the node. Its links outlast a change of its certificate or secret.
     async fn ask_peers(&self, running: &Running, security: &Security, sum: u64) -> Option<String> {
-        if *self.accepted.lock() == Some(sum) {
+        let state = (sum, running.obstacles_of_peers.clone());
+        if *self.accepted.lock() == state {
             return None;
         }
         let network = security.between_nodes(Arc::new(Tcp), running.identity.node_id);
@@ -107,20 +114,17 @@ impl NextStart {
             }
         }
         if all_accept && !running.peers.is_empty() {
-            *self.accepted.lock() = Some(sum);
+            *self.accepted.lock() = state;
         }
         None
     }
 }
 
-/// Changes whenever peers might judge the node differently.
-fn checksum(config: &Config, id: NodeId, security: &Security) -> u64 {
+/// Changes with all that this node shows to its peers.
+fn checksum(config: &Config, id: NodeId) -> u64 {
     let (tls, peers) = (&config.tls, &config.peers);
-    let has_expired = security
-        .credentials()
-        .map(|all| all.valid_until() <= system_clock()());
     let mut sum = Xxh3::new();
-    sum.update(format!("{tls:?} {peers:?} {has_expired:?}").as_bytes());
+    sum.update(format!("{tls:?} {peers:?}").as_bytes());
     let certificate = tls.certificate_of(id).map(|(certificate, _)| certificate);
     for file in [&certificate, &tls.authority, &peers.secret_file]
         .into_iter()

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::starting::Starting;
 use crate::shared::Shared;
-use quorate_cluster::Node;
+use quorate_cluster::{Node, status};
 
 /// Time for other nodes to take over the groups that are led here. They usually need some milliseconds.
 const HAND_OVER: Duration = Duration::from_secs(3);
@@ -28,6 +28,7 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Stops a node that others outlive.
 pub(crate) async fn leave(starting: &Starting, shared: &Shared, node: &Node) {
     shared.stopping.cancel();
+    status::note_stopping(node);
     tokio::join!(hand_over(node), node.leaving().give_up_leases());
     // Before that, connections wait for the start and not for signals.
     if starting.is_open() {

@@ -18,6 +18,8 @@ pub(super) struct Certificate {
     pub name: Option<String>,
     pub valid_from: Moment,
     pub valid_until: Moment,
+    /// `serverAuth` or `clientAuth`, if it lists extended key usages and not that one.
+    pub lacks_usage: Option<&'static str>,
 }
 
 /// A time in a certificate.
@@ -48,8 +50,18 @@ impl Certificate {
         let name = certificate.subject().iter_common_name().next();
         let name = name.and_then(|name| name.as_str().ok()).map(String::from);
         let validity = certificate.validity();
+        // The handshake refuses an extension that can't be read.
+        let lacks_usage = certificate.extended_key_usage().ok().flatten().and_then(|usage| {
+            let both = [
+                ("serverAuth", usage.value.server_auth),
+                ("clientAuth", usage.value.client_auth),
+            ];
+            both.into_iter()
+                .find_map(|(name, is_listed)| (!is_listed).then_some(name))
+        });
         Certificate {
             name,
+            lacks_usage,
             valid_from: validity.not_before.into(),
             valid_until: validity.not_after.into(),
         }

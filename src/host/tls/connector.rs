@@ -87,6 +87,28 @@ impl Connector {
         Ok(Connector { config })
     }
 
+    /// Accepts any server, so it is only for requests that reveal nothing. Shows the certificate if its files can be used.
+    ///
+    /// # Errors
+    /// rustls has no protocol versions.
+    #[cfg(feature = "server")]
+    pub fn unverified(certificate: Option<&(PathBuf, PathBuf)>) -> io::Result<Connector> {
+        use super::verification::{Name, Verifier};
+
+        let own = certificate
+            .and_then(|(file, key)| Own::parse(file, &read(file).ok()?, key, &read(key).ok()?).ok());
+        let config = client(Arc::new(RootCertStore::empty()), own.as_ref()).map_err(io::Error::other)?;
+        let mut config = Arc::unwrap_or_clone(config);
+        config.dangerous().set_certificate_verifier(Arc::new(Verifier {
+            trust: None,
+            name: Name::Any,
+            algorithms: provider().signature_verification_algorithms,
+        }));
+        Ok(Connector {
+            config: Arc::new(config),
+        })
+    }
+
     /// Encrypts a connection to the server at `address` (`host:port`).
     ///
     /// # Errors

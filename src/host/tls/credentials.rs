@@ -17,6 +17,7 @@ use super::material::{FileError, Own, authorities, read};
 use super::nodes::OnlyNodes;
 use super::{connector, provider};
 use crate::renewal::Renewable;
+use crate::system_clock;
 use quorate_base::Millis;
 
 /// Certificates that end within this time are warned of.
@@ -61,6 +62,38 @@ struct Current {
 }
 
 impl Current {
+    /// Why clients or other nodes would refuse the certificate at this time.
+    fn flaw(&self, now: Millis) -> Option<String> {
+        let (from, until) = (&self.certificate.valid_from, self.valid_until());
+        if now < from.at {
+            return Some(format!(
+                "is valid only from {}. Is this machine's clock right?",
+                from.day
+            ));
+        }
+        if now >= until.at {
+            return Some(format!(
+                "{}has expired on {}, and others refuse it",
+                self.depends(),
+                until.day
+            ));
+        }
+        let usage = self
+            .certificate
+            .lacks_usage
+            .filter(|_| self.for_nodes.is_some())?;
+        Some(format!(
+            "lacks the extended key usage {usage}, but nodes are both servers and clients of each other. Issue it with serverAuth and \
+             clientAuth, by a private CA if yours doesn't"
+        ))
+    }
+
+    /// The words before those on its expiry, if that is an authority's.
+    fn depends(&self) -> String {
+        let issuer = self.expiring.as_ref();
+        issuer.map_or_else(String::new, |issuer| format!("depends on {issuer}, which "))
+    }
+
     fn valid_until(&self) -> &Moment {
         let issuer = self.expiring.as_ref();
         issuer.map_or(&self.certificate.valid_until, |issuer| &issuer.valid_until)
@@ -221,6 +254,15 @@ impl Credentials {
         self.now.read().expiring.as_ref().map(ToString::to_string)
     }
 
+    /// Checks that others accept the certificate now, as far as its dates and usages tell.
+    ///
+    /// # Errors
+    /// Why they don't.
+    pub fn check(&self) -> Result<(), FileError> {
+        let flaw = self.now.read().flaw(system_clock()());
+        flaw.map_or(Ok(()), |why| Err(FileError::new(&self.files.certificate, why)))
+    }
+
     pub(super) fn for_clients(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.now.read().for_clients)
     }
@@ -237,6 +279,10 @@ impl Renewable for Credentials {
             return Ok(None);
         }
         let new = self.files.use_contents(contents)?;
+        // A certificate that isn't valid yet is taken by a later attempt.
+        if let (Ok(()), Some(why)) = (self.check(), new.flaw(system_clock()())) {
+            return Err(FileError::new(&self.files.certificate, why));
+        }
         let until = new.valid_until().day.clone();
         *self.now.write() = new;
         let file = self.files.certificate.display();
@@ -247,30 +293,74 @@ impl Renewable for Credentials {
 
     fn warning(&self, now: Millis) -> Option<String> {
         let current = self.now.read();
-        let (from, until) = (&current.certificate.valid_from, current.valid_until());
-        let file = self.files.certificate.display();
-        let (what, advice) = match &current.expiring {
-            None => (
-                format!("{file}:"),
-                "Replace it and its key; the node reloads them automatically",
-            ),
-            Some(issuer) => (
-                format!("{file}: depends on {issuer}, which"),
-                "Renew or replace that authority (docs/tls.md); the node reloads the files automatically",
-            ),
+        let (file, until) = (self.files.certificate.display(), current.valid_until());
+        let advice = match &current.expiring {
+            None => "Replace it and its key; the node reloads them automatically",
+            Some(_) => {
+                "Renew or replace that authority (docs/tls.md); the node reloads the files automatically"
+            }
         };
-        if now < from.at {
-            return Some(format!(
-                "{file}: is valid only from {}. Is this machine's clock right?",
-                from.day
-            ));
+        match current.flaw(now) {
+            Some(why) if now >= until.at => Some(format!("{file}: {why}. {advice}")),
+            Some(why) => Some(format!("{file}: {why}")),
+            None => (until.at - now < SOON)
+                .then(|| format!("{file}: {}expires on {}. {advice}", current.depends(), until.day)),
         }
-        if now >= until.at {
-            return Some(format!(
-                "{what} has expired on {}, and others refuse it. {advice}",
-                until.day
-            ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+    use rcgen::{CertificateParams, KeyPair, date_time_ymd};
+
+    use super::*;
+    use crate::tls::Authority;
+
+    #[test]
+    fn a_certificate_that_others_would_refuse_replaces_no_working_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let write = |name, text: &str| std::fs::write(dir.path().join(name), text).expect("there is room");
+        let authority = Authority::new("test", system_clock()()).expect("it is made");
+        write("ca.pem", authority.certificate());
+        let issuer_key = KeyPair::from_pem(&authority.key()).expect("a key");
+        let issuer = rcgen::Issuer::from_ca_cert_pem(authority.certificate(), issuer_key).expect("a CA");
+        let issue = |from, until, usages: &[_]| {
+            let mut params = CertificateParams::new(["node".into()]).expect("a name");
+            (params.not_before, params.not_after) = (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+            params.extended_key_usages = usages.into();
+            let key = KeyPair::generate().expect("a key");
+            write(
+                "node.pem",
+                &params.signed_by(&key, &issuer).expect("it is signed").pem(),
+            );
+            write("node.key", &key.serialize_pem());
+        };
+        issue(2000, 2001, &[]);
+        let credentials = Credentials::load(NodeFiles {
+            certificate: dir.path().join("node.pem"),
+            key: dir.path().join("node.key"),
+            authority: Some(dir.path().join("ca.pem")),
+            clients: ClientCertificates::Off,
+            node_name: Some("node".into()),
+        });
+        let credentials = credentials.expect("a node starts with it");
+        assert!(credentials.check().is_err());
+        issue(2000, 2200, &[ServerAuth, ClientAuth]);
+        assert!(credentials.renew().is_ok_and(|news| news.is_some()));
+        for (from, until, usages, why) in [
+            (2000, 2001, &[][..], "has expired on 2001-01-01"),
+            (2199, 2200, &[], "valid only from 2199-01-01"),
+            (
+                2000,
+                2200,
+                &[ServerAuth],
+                "lacks the extended key usage clientAuth",
+            ),
+        ] {
+            issue(from, until, usages);
+            let refused = credentials.renew().expect_err(why).to_string();
+            assert!(refused.contains(why) && credentials.check().is_ok(), "{refused}");
         }
-        (until.at - now < SOON).then(|| format!("{what} expires on {}. {advice}", until.day))
     }
 }

@@ -87,7 +87,7 @@ impl Own {
             }
             e => FileError::new(
                 key_file,
-                format!("can't be used ({e}). Keys may be ECDSA, Ed25519 or RSA"),
+                format!("can't be used ({e}). Keys may be ECDSA with P-256 or P-384, Ed25519 or RSA"),
             ),
         })?;
         Ok(Own {

@@ -66,6 +66,17 @@ impl Group {
             .collect()
     }
 
+    /// The other replicas that haven't confirmed the entry with this index. Empty unless this replica leads.
+    #[must_use]
+    pub fn lacking(&self, index: u64) -> Vec<NodeId> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let all = metrics.replication.iter().flatten();
+        let behind = all.filter(|(_, matched)| matched.map_or(0, |id| id.index) < index);
+        let others = behind.filter(|&(&node, _)| node != self.inner.shared.node);
+        others.map(|(&node, _)| node).collect()
+    }
+
     /// Size of the last snapshot that was written or received; 0 if there is none.
     #[must_use]
     pub fn snapshot_bytes(&self) -> u64 {

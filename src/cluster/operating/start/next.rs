@@ -24,6 +24,8 @@ pub struct Running {
     pub identity: Identity,
     /// The linked peers, with their addresses.
     pub peers: Vec<(NodeId, String)>,
+    /// What would keep those from starting again.
+    pub obstacles_of_peers: Vec<String>,
 }
 
 impl Running {
@@ -38,7 +40,12 @@ impl Running {
     fn of(node: &Node) -> Running {
         let map = node.known_map();
         let with_address = |id| Some((id, map.nodes.get(&id)?.peer.clone()));
+        let reports =
+            (node.connected().into_iter()).filter_map(|id| node.node_state().health.last_report(id).1);
         Running {
+            obstacles_of_peers: reports
+                .flat_map(|report| report.start_obstacles.clone())
+                .collect(),
             config: Arc::clone(&node.inner.config),
             identity: node.inner.identity.clone(),
             peers: node.connected().into_iter().filter_map(with_address).collect(),

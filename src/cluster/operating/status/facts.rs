@@ -32,7 +32,9 @@ pub fn why_not_caught_up(node: &Node) -> Option<String> {
 pub(super) fn gather(node: &Node, map: &ClusterMap) -> Facts {
     report::renew(node);
     let unarchived = node.node_state().coverage.unarchived();
+    let standby = node.node_state().import_mark.standby(node.router(), node.now());
     Facts {
+        standby_lag_s: standby.and_then(|standby| standby.lag_s),
         nodes: members::facts(node.router(), &node.node_state().health),
         silent_addresses: Vec::new(),
         quorums: quorums(map),

@@ -26,7 +26,7 @@ pub use self::measured::{
 };
 pub use self::open::open_transactions;
 pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
-pub use self::report::{note_caught_up, note_unread_replies};
+pub use self::report::{note_caught_up, note_stopping, note_unread_replies};
 pub use self::slow::slow_steps;
 pub use self::traffic::traffic_of_others;
 pub use self::transactions::overview;

@@ -17,6 +17,7 @@ const EVERY: Duration = Duration::from_millis(500);
 /// Keeps the report fresh until the runtime ends.
 pub(crate) async fn keep_fresh(node: Node) {
     loop {
+        node.node_state().lagging.look(&node.local_groups());
         renew(&node);
         tokio::time::sleep(until_beat(EVERY)).await;
     }
@@ -34,6 +35,8 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
         round_trip_us: state.health.round_trips_us(),
         refilling: node.is_refilling(),
         catching_up: !state.has_caught_up.load(Ordering::Relaxed),
+        stopping: state.is_stopping.load(Ordering::Relaxed),
+        lagging: state.lagging.voters(&node.local_groups(), &node.known_map()),
         stands_in: is_new.then(stands_in),
         memory: memory_status(node),
         disk: DiskStatus {
@@ -61,6 +64,12 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
 /// Called when the node has had, since its start, all that its groups had committed.
 pub fn note_caught_up(node: &Node) {
     node.node_state().has_caught_up.store(true, Ordering::Relaxed);
+    renew(node);
+}
+
+/// Called when the node begins a graceful stop, during which it still answers its peers for seconds.
+pub fn note_stopping(node: &Node) {
+    node.node_state().is_stopping.store(true, Ordering::Relaxed);
     renew(node);
 }
 

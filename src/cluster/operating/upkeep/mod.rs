@@ -8,6 +8,7 @@ pub(crate) mod disk_watch;
 mod filling;
 pub(crate) mod health_watch;
 pub(crate) mod housekeeping;
+pub(crate) mod lagging;
 pub(crate) mod leader_watch;
 pub(crate) mod leaders;
 pub(crate) mod loads;
