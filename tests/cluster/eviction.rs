@@ -268,7 +268,7 @@ fn operators_are_told_of_refused_writes_when_no_key_expires_and_the_policy_evict
         (memory(&nodes, 1)["refuses"] == true).then_some(())
     });
     for (route, part) in [
-        ("/health/ready", "full memory"),
+        ("/health/ready", "The memory of node 1 is full"),
         ("/metrics", "\nquorate_memory_refuses_writes 1\n"),
         ("/console/data", "The memory of node 1 is full"),
     ] {

@@ -161,20 +161,18 @@ fn a_client_is_the_user_that_its_certificate_names() {
 fn unusable_files_are_named_in_the_log_and_leave_the_old_ones_in_use() {
     let authority = authority();
     let nodes = start(&authority);
-    let logged = |text: &str| {
-        eventually(text, RENEWED, || nodes.said(1).contains(text).then_some(()));
+    let refused = |text: &str| {
+        let says_so = |line: &str| line.contains(text) && line.ends_with("stays in use");
+        eventually(text, RENEWED, || nodes.said(1).lines().any(says_so).then_some(()));
     };
     let key = nodes.dir.path().join("tls/node-1.key");
     let other = fs::read(nodes.dir.path().join("tls/node-2.key")).expect("it was written");
     fs::write(&key, other).expect("it can be written");
-    logged("node-1.key: is not the key of the certificate in ");
+    refused("node-1.key: is not the key of the certificate in ");
     assert!(connect(&nodes, 1, &authority).is_ok());
     certify(nodes.dir.path(), &authority, &[&authority], 740 * DAY);
-    logged("node-1.pem: has expired on ");
-    match connect(&nodes, 1, &authority) {
-        Ok(_) => panic!("it has expired"),
-        Err(e) => assert!(e.to_string().contains("expired"), "{e}"),
-    }
+    refused("node-1.pem: has expired on ");
+    assert!(connect(&nodes, 1, &authority).is_ok());
 }
 
 #[test]

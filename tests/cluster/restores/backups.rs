@@ -98,9 +98,10 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
     );
     for (limit, code, then) in [("16000000", 0, "16000000"), ("1000000", 3, "0")] {
         ok(client, &format!("CONFIG SET maxmemory {limit}"));
-        succeeds(nodes.command(&["backup", &folder]));
+        let said = succeeds(nodes.command(&["backup", &folder]));
+        let (backup, _) = said.split_once(": ").expect("it names the backup");
         ok(client, "CONFIG SET maxmemory 0");
-        let ran = nodes.command(&["restore", &folder, "--replace"]);
+        let ran = nodes.command(&["restore", backup, "--replace"]);
         assert_eq!(
             (ran.code, setting(client, "maxmemory").as_str()),
             (Some(code), then),
