@@ -254,6 +254,8 @@ def draw(results: dict[tuple[str, str], Result], faults: list[str], path: str) -
         axes.yaxis.set_major_formatter("{x:g}")
         axes.minorticks_off()
         axes.grid(alpha=0.3)
+    for unused in grid.flat[len(faults) :]:
+        unused.set_visible(False)
     grid.flat[0].legend(fontsize="small")
     figure.supxlabel("seconds since the fault began", fontsize="medium")
     figure.supylabel("median write in ms", fontsize="medium")
