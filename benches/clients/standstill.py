@@ -209,7 +209,7 @@ def main() -> None:
     runs: list[Run] = []
     with tempfile.TemporaryDirectory() as folder:
         programs = list(commands(args.clients, args.rust, folder))
-        nodes = Nodes(pathlib.Path(folder), with_cluster_ports)
+        nodes = Nodes(pathlib.Path(folder), with_cluster_ports, kills=True)
         try:
             ports = {"one": [Balancer(nodes.ports).port], "sentinel": nodes.ports, "cluster": cluster_ports(nodes)}
             for name, command in programs:
