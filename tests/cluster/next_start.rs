@@ -11,7 +11,7 @@ use quorate::host::tls::Authority;
 use serde_json::Value;
 
 use super::lone::{Lone, PATIENCE};
-use test_support::nodes::{Launch, Nodes, free_port};
+use test_support::nodes::{Nodes, free_port};
 use test_support::wait::eventually;
 use test_support::wire::Client;
 
@@ -234,25 +234,23 @@ fn scrubbing_finds_a_damaged_segment() {
     check(scrub, ("rot", rot, Some("0001.seg has a corrupt frame")));
 }
 
+/// Gives each of the first `count` nodes a file of its own with this secret. Returns a function that changes a node's secret.
+fn with_own_secrets(nodes: &mut Nodes, count: u64, secret: &str) -> impl Fn(u64, &str) + use<> {
+    let dir = nodes.dir.path().to_owned();
+    let file = move |node: u64| dir.join(format!("{node}.secret"));
+    for node in 1..=count {
+        fs::write(file(node), secret).expect("it can be written");
+        nodes.launches.entry(node).or_default().args =
+            vec![format!("--set=peers_secret_file={}", file(node).display())];
+    }
+    move |node, text| fs::write(file(node), text).expect("it can be written")
+}
+
 #[test]
 fn a_secret_that_the_peers_refuse_is_an_obstacle_until_it_is_put_right() {
     let mut nodes = Nodes::prepare(|text| text);
-    let dir = nodes.dir.path().to_owned();
-    let set_secret = |node: u64, text: &str| {
-        fs::write(dir.join(format!("{node}.secret")), text).expect("it can be written");
-    };
     let (right, wrong) = ("r".repeat(32), "w".repeat(32));
-    for node in 1..=4 {
-        set_secret(node, &right);
-        let args = vec![format!("--set=peers_secret_file={}/{node}.secret", dir.display())];
-        nodes.launches.insert(
-            node,
-            Launch {
-                args,
-                ..Launch::default()
-            },
-        );
-    }
+    let set_secret = with_own_secrets(&mut nodes, 4, &right);
     nodes.start_all();
     let joined = nodes.prepare_newcomer(Ipv4Addr::LOCALHOST.into());
     nodes.start_node(joined);
@@ -317,21 +315,9 @@ fn probes_pass_while_the_files_for_the_next_start_are_wrong() {
 #[test]
 fn a_node_notices_that_a_peer_has_begun_to_refuse_it() {
     let mut nodes = Nodes::prepare(|text| text);
-    let file = |node: u64| nodes.dir.path().join(format!("{node}.secret"));
-    let files = [1, 2, 3].map(file);
-    for (node, file) in (1..).zip(&files) {
-        fs::write(file, "r".repeat(32)).expect("it can be written");
-        let args = vec![format!("--set=peers_secret_file={}", file.display())];
-        nodes.launches.insert(
-            node,
-            Launch {
-                args,
-                ..Launch::default()
-            },
-        );
-    }
+    let set_secret = with_own_secrets(&mut nodes, 3, &"r".repeat(32));
     nodes.start_all();
-    fs::write(&files[0], "w".repeat(32)).expect("it can be written");
+    set_secret(1, &"w".repeat(32));
     eventually("node 2 would get no link to node 1", PATIENCE, || {
         let found = obstacles(&nodes.status(2)?);
         found
