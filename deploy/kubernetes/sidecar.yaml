@@ -16,7 +16,7 @@ spec:
       # With `restartPolicy: Always`, this is a sidecar: it starts before the application, and stops after it.
       initContainers:
         - name: quorate-proxy
-          image: registry.example.com/quorate:0.4.0
+          image: registry.example.com/quorate:0.5.0
           restartPolicy: Always
           args:
             - proxy

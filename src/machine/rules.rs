@@ -160,8 +160,10 @@ impl Rules {
     pub const MEASURED_LEADERS: Rules = Rules::RELEASE_0_4;
     /// [`Why::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
+    /// The rules of release 0.5.0.
+    pub const RELEASE_0_5: Rules = Rules(7);
     /// The newest rules that this program knows.
-    pub const NEWEST: Rules = Rules::RELEASE_0_4;
+    pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
     pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
 

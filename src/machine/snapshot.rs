@@ -22,9 +22,10 @@ use quorate_base::{Mutant, mutant};
 
 /// The version of the format. Older ones are still read: 4 had a slot in one section, 5 a value, 6 no streams, 7 no functions, 8 no
 /// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys, no chunked
-/// strings and no feeds, 11 nothing of rules 5, 12 nothing of rules 6. All others are refused.
-const FORMAT_VERSION: u32 = 13;
+/// strings and no feeds, 11 nothing of rules 5, 12 nothing of rules 6, 13 nothing of rules 7. All others are refused.
+const FORMAT_VERSION: u32 = 14;
 /// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
+const FORMAT_OF_RELEASE_0_4: u32 = 13;
 const FORMAT_WITH_SESSIONS_IN_HEAD: u32 = 12;
 const FORMAT_WITHOUT_SEGMENTS: u32 = 11;
 const FORMAT_WITHOUT_SETTINGS: u32 = 10;
@@ -207,7 +208,8 @@ impl Frozen {
     /// The oldest format that has all that this state needs.
     fn format(&self) -> u32 {
         match self {
-            _ if self.rules() >= Rules::RELEASE_0_4 => FORMAT_VERSION,
+            _ if self.rules() >= Rules::RELEASE_0_5 => FORMAT_VERSION,
+            _ if self.rules() >= Rules::RELEASE_0_4 => FORMAT_OF_RELEASE_0_4,
             Frozen::Coordinator(coordinator)
                 if coordinator.settings().version() > 0 || !coordinator.claims.is_empty() =>
             {

@@ -13,7 +13,7 @@ import (
 )
 
 // Version is the version of this package.
-const Version = "0.4.0"
+const Version = "0.5.0"
 
 // An Option changes how a client fails over.
 type Option func(*cluster)

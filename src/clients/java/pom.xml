@@ -3,7 +3,7 @@
   <modelVersion>4.0.0</modelVersion>
   <groupId>quorate</groupId>
   <artifactId>quorate-jedis</artifactId>
-  <version>0.4.0</version>
+  <version>0.5.0</version>
   <description>Jedis clients that fail over between the nodes of a Quorate cluster, and run each write once</description>
   <licenses>
     <license><name>MIT</name></license>

@@ -14,7 +14,7 @@ use crate::{LogId, SnapshotMeta, TypeConfig, Vote, format};
 use quorate_base::{GroupId, NodeId, codec, version};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
-pub(crate) const WIRE_VERSION: u32 = 20;
+pub(crate) const WIRE_VERSION: u32 = 21;
 /// The oldest version that it speaks: that of the first release. Nodes without a common version refuse each other.
 pub(crate) const WIRE_VERSION_OLDEST: u32 = 16;
 
