@@ -1,4 +1,5 @@
-//! `quorate dev --fresh`: deletes the data of earlier runs, unless a running node still uses it.
+//! `quorate dev --fresh`: deletes the data of earlier runs of `dev`, unless a running node still uses it. Real clusters keep their data
+//! in the same place by default, so `dev` marks the directories that it has filled, and deletes no others.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -7,10 +8,31 @@ use std::path::{Path, PathBuf};
 use quorate::config::Config;
 use quorate::storage::DirectoryLock;
 
-/// Deletes the data of all nodes in `dir`. First checks that the new cluster's ports are free and that no process uses the data.
+/// The file that marks a node's directory.
+const MARK: &str = "made-by-dev";
+
+pub fn has_data(node: &Path) -> bool {
+    node.join("store").is_dir()
+}
+
+/// To be called when a node has started on a directory that had no data.
+pub fn mark(node: &Path) -> io::Result<()> {
+    std::fs::write(node.join(MARK), "`quorate dev --fresh` deletes this directory.\n")
+}
+
+/// To be called when `quorate server` has started on a directory. Its data is no longer that of a trial then.
+pub fn unmark(node: &Path) -> io::Result<()> {
+    match std::fs::remove_file(node.join(MARK)) {
+        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Deletes the data of all nodes in `dir`. First checks that the new cluster's ports are free, that no process uses the data, and that all
+/// of it is marked.
 ///
 /// # Errors
-/// A port or a node's data is in use: then nothing has been deleted. Or the data can't be deleted.
+/// One of these checks fails: then nothing has been deleted. Or the data can't be deleted.
 pub fn clear(config: &Config, dir: &Path) -> io::Result<()> {
     let _ports = take_ports(config)?;
     let nodes = left_by_nodes(dir)?;
@@ -23,6 +45,12 @@ pub fn clear(config: &Config, dir: &Path) -> io::Result<()> {
                 "a running node uses {node}; stop it, or choose another --data-dir"
             ))
         })?);
+    }
+    if let Some(node) = nodes.iter().find(|node| !node.join(MARK).exists()) {
+        let node = node.display();
+        return Err(io::Error::other(format!(
+            "{node} may belong to a real cluster, since it lacks the file {MARK}; choose another --data-dir, or delete it yourself"
+        )));
     }
     nodes.iter().try_for_each(std::fs::remove_dir_all)
 }
@@ -57,7 +85,7 @@ fn left_by_nodes(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let mut nodes = Vec::new();
     for entry in entries {
         let entry = entry?;
-        if entry.file_name().to_string_lossy().starts_with("node-") && entry.path().join("store").is_dir() {
+        if entry.file_name().to_string_lossy().starts_with("node-") && has_data(&entry.path()) {
             nodes.push(entry.path());
         }
     }

@@ -240,7 +240,7 @@ struct DevOptions {
     /// Number of shards at bootstrap. Don't change it once there is data: use `quorate shards set` instead.
     #[arg(long, default_value_t = 4)]
     shards: u16,
-    /// Delete the data of earlier runs first. Fails if a running node uses the data or the ports.
+    /// Delete the data of earlier runs first. Fails if a running node uses the data or the ports, or if `dev` hasn't written the data.
     #[arg(long)]
     fresh: bool,
 }

@@ -177,6 +177,7 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
     let mut servers = Vec::new();
     for &node in ids {
         let dir = origin.dir(&config, node);
+        let is_new = !fresh::has_data(&dir);
         match Server::start(ServerOptions {
             config: Arc::clone(&config),
             node,
@@ -195,6 +196,15 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
                 }
                 return ExitCode::FAILURE;
             }
+        }
+        let marked = match origin {
+            Origin::Dev if is_new => fresh::mark(&dir),
+            Origin::Dev => Ok(()),
+            Origin::File { .. } => fresh::unmark(&dir),
+        };
+        if let Err(error) = marked {
+            out::error(format_args!("cannot write to {}: {error}", dir.display()));
+            return ExitCode::FAILURE;
         }
     }
     let runtime = match crate::cli::runtime() {
