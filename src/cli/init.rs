@@ -52,6 +52,8 @@ pub struct InitOptions {
     #[arg(long)]
     base_port: Option<u16>,
     /// A config file of Redis or Valkey. What has a meaning here is converted, and the rest is listed.
+    ///
+    /// A file is refused if one of its restrictions would be lost, such as `rename-command`.
     #[arg(long, value_name = "REDIS_CONF", conflicts_with = "join")]
     from: Option<PathBuf>,
     /// For `quorate init node`: the config file of the cluster or of another node, whose ports and protection the new one gets.
@@ -171,7 +173,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     if protection.by_password {
         text = with_password(&text);
     }
-    Config::parse(&text, FILE).map_err(|e| e.to_string())?;
+    redis.check_restrictions(&Config::parse(&text, FILE).map_err(|e| e.to_string())?)?;
     if protection.by_tls {
         certificate::check_new(&dir.join(certificate::DIR))?;
     }

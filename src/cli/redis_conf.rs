@@ -1,5 +1,7 @@
 //! `quorate init --from`: reads a config file of Redis or Valkey, converts what has a meaning here, and lists the rest.
 
+mod restrictions;
+
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
@@ -16,10 +18,6 @@ const INCLUDES_MAX: usize = 16;
 const NO_MEANING: &str = "without a meaning in Quorate";
 /// Why directives aren't converted, by how their names begin. The first match counts.
 const REASONS: &[(&[&str], &str)] = &[
-    (
-        &["rename-command"],
-        "THESE COMMANDS KEEP THEIR NAMES; deny them by ACL rules (docs/security.md)",
-    ),
     (
         &["requirepass"],
         "as in Redis, the rules of the user `default` replace it",
@@ -326,7 +324,7 @@ impl RedisConf {
         if let Some(Err(e)) = self.acl_file() {
             let _ = writeln!(
                 report,
-                "The ACL file can't be read here: {e}. Each node needs it at that path. `requirepass`, if set, replaces its passwords for `default`."
+                "The ACL file can't be read here: {e}. Each node needs it at that path."
             );
         }
         if self.is_cluster() {
@@ -390,9 +388,9 @@ mod tests {
 
     use super::*;
 
-    const SHIPPED: &str = include_str!("../../cluster-configs/three-nodes.toml");
+    pub(super) const SHIPPED: &str = include_str!("../../cluster-configs/three-nodes.toml");
 
-    fn read(text: &str) -> Result<RedisConf, String> {
+    pub(super) fn read(text: &str) -> Result<RedisConf, String> {
         let dir = tempfile::tempdir().expect("a directory can be made");
         let file = dir.path().join("redis.conf");
         std::fs::write(&file, text).expect("it can be written");
@@ -404,7 +402,7 @@ mod tests {
     fn settings_are_converted_and_the_rest_is_listed_without_values() {
         let text = "# it's a comment\nPort 6400\nmaxmemory 1\ninclude more.conf\nmaxmemory-policy allkeys-lru\nmaxclients 50\n\
                     requirepass \"open \\\"sesame\"\nlua-time-limit 900\nnotify-keyspace-events \"\"\ndatabases 4\nsave 60 1\nsave 9 9\n\
-                    appendfsync always\nmasterauth sesame\nrename-command FLUSHALL \"\"\nhz 20\nfrobnicate 1\n";
+                    appendfsync always\nmasterauth sesame\nhz 20\nfrobnicate 1\n";
         let conf = read(text).expect("valid");
         let (text, report) = conf.convert(SHIPPED.into(), false).expect("valid");
         let config = Config::parse(&text, "q.toml").expect("valid");
@@ -418,8 +416,7 @@ mod tests {
         assert_eq!((config.cluster.databases, conf.port(false)), (4, Ok(6400)));
         for line in [
             "Converted: port, maxmemory, maxmemory-policy, maxclients, requirepass, lua",
-            "Not converted:\n  rename-command: THESE",
-            "\n  save, appendfsync: every write",
+            "Not converted:\n  save, appendfsync: every write",
             "\n  hz, frobnicate: without a",
         ] {
             assert!(
@@ -441,10 +438,10 @@ mod tests {
             conf.users(),
             Ok(Some("user default allchannels on >bbb ~* +@all\n".into()))
         );
-        let conf = read("requirepass aaa\naclfile /nowhere/users.acl\n").expect("valid");
+        let conf = read("aclfile /nowhere/users.acl\n").expect("valid");
         let (text, report) = conf.convert(SHIPPED.into(), false).expect("valid");
         assert!(
-            text.contains("aaa") && report.contains("The ACL file can't be read"),
+            text.contains("/nowhere/users.acl") && report.contains("The ACL file can't be read"),
             "{report}"
         );
     }

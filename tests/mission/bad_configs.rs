@@ -51,3 +51,14 @@ fn a_bad_config_is_refused_with_file_key_and_reason() {
     let left = fs::read_dir(data).expect("it was made").count();
     assert_eq!(left, 0, "a refused node has written data");
 }
+
+/// `init --from` converted a config that disabled `FLUSHALL`, and the application could then delete everything.
+#[test]
+fn a_redis_config_is_not_converted_without_its_restrictions() {
+    let mut shell = test_support::shell::Shell::start();
+    shell.run("printf 'requirepass sesame\\nrename-command FLUSHALL \"\"\\n' >redis.conf");
+    let program = test_support::program();
+    let (code, said) = shell.try_run(&format!("'{}' init --from redis.conf", program.display()));
+    assert!(code == 1 && said.contains("line 2: rename-command"), "{said}");
+    assert_eq!(shell.run("ls").trim(), "redis.conf");
+}
