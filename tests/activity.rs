@@ -95,7 +95,7 @@ fn keys_are_counted_over_all_shards_and_only_those_that_the_user_may_read() {
     fill(&mut client);
     say(
         &mut client,
-        "ACL SETUSER shop on >secret %R~shop:* %W~secret:* +quorate",
+        "ACL SETUSER shop on >secret %R~shop:* %W~secret:* +quorate +scan",
     );
     say(&mut client, "ACL SETUSER plain on >secret ~* +quorate|status");
     let all = whole(&nodes, 2, "default", "keys");

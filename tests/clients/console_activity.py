@@ -99,7 +99,7 @@ def lower_bounds_and_missing_shards_are_marked(page):
 
 
 def a_user_sees_only_its_keys_and_its_parts(page):
-    page.client.execute_command("ACL", "SETUSER", "shop", "on", ">secret", "~shop:user:*", "+quorate")
+    page.client.execute_command("ACL", "SETUSER", "shop", "on", ">secret", "~shop:user:*", "+quorate", "+scan")
     page.client.config_set("requirepass", "secret")
     page.open("shop:secret@")
     page.shows("largest", "of 500 that you may read")

@@ -34,6 +34,12 @@ impl Allowed {
         self.future && self.each.iter().all(|allowed| *allowed)
     }
 
+    /// Whether its rules begin with `+@all`, and so allow what they don't name.
+    #[must_use]
+    pub(crate) fn begins_with_all(&self) -> bool {
+        self.future
+    }
+
     #[must_use]
     pub(crate) fn has(&self, entry: &Fact) -> bool {
         self.each[entry.place]

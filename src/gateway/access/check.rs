@@ -5,6 +5,7 @@ use std::cell::OnceCell;
 
 use bytes::Bytes;
 
+use super::counterparts;
 use super::selector::{Access, Selector};
 use super::user::User;
 use crate::catalogue::facts::{self, Fact};
@@ -219,11 +220,26 @@ impl User {
         let mut worst = Refusal::Command;
         for selector in &self.selectors {
             match called.fits(selector) {
-                Ok(()) => return self.check_other_keys(&called),
+                Ok(()) => {
+                    self.check_counterparts(&called, selector)?;
+                    return self.check_other_keys(&called);
+                }
                 Err(refusal) => worst = worst.max(refusal),
             }
         }
         Err(called.denied(worst))
+    }
+
+    /// One of Quorate's own commands, which `granting` allows, also needs the Redis command that it mirrors.
+    fn check_counterparts(&self, called: &Called<'_>, granting: &Selector) -> Result<(), Denied> {
+        let lacks = |needed: &&Fact| {
+            !self
+                .selectors
+                .iter()
+                .any(|selector| selector.commands.has(needed))
+        };
+        let lacking = counterparts::needed_for(called.entry, &called.request, &granting.commands).find(lacks);
+        lacking.map_or(Ok(()), |lacking| Err(Denied::Command(lacking.name)))
     }
 
     /// `SORT` may read keys that it doesn't name only for users who may read every key.

@@ -10,6 +10,7 @@
 //! | `selector`, `user` | what rules do |
 //! | `ordered` | the lists that rules add to |
 //! | `check` | whether a user may run a request |
+//! | `counterparts` | the Redis commands whose rights Quorate's own commands need as well |
 //! | `accounts` | the users of one version, and the user of a connection |
 //! | `doors` | what a node's connections share: its accounts, and the log of refusals |
 //! | `refusals` | `ACL LOG` |
@@ -25,6 +26,7 @@ pub(crate) mod attempts;
 pub(crate) mod changes;
 pub(crate) mod check;
 pub(crate) mod configured;
+mod counterparts;
 pub(crate) mod doors;
 pub(crate) mod file;
 pub(crate) mod limits;

@@ -8,12 +8,12 @@ use super::file;
 use super::user::{User, hashed};
 use crate::catalogue::facts::CATEGORIES;
 
-fn words(line: &str) -> Vec<Bytes> {
+pub(super) fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| word.to_owned().into()).collect()
 }
 
 /// A new user after `ACL SETUSER` with these rules.
-fn user(rules: &str) -> User {
+pub(super) fn user(rules: &str) -> User {
     let mut user = User::created();
     user.set_all(&words(rules)).expect(rules);
     user

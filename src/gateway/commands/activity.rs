@@ -58,11 +58,8 @@ impl Viewer<'_> {
         ])
     }
 
-    /// `QUORATE CLIENTS`, which also needs the right to `CLIENT LIST`.
+    /// `QUORATE CLIENTS`.
     pub(crate) async fn clients(&self) -> Reply {
-        if let Err(refused) = self.may(["client", "list"]) {
-            return refused.reply();
-        }
         let found = self.node.activity().clients().await;
         map([
             ("clients", list(&found.rows, client_row)),
