@@ -146,6 +146,8 @@ pub const RESERVED_MS_MAX: u64 = 5_000;
 pub const TURN_WAIT_MS: u64 = 1_000;
 /// How long before its time a gateway sends a commit that needs a log entry with that time.
 pub const TIMED_EARLY_MS: u64 = 500;
+/// How long a leader holds such a commit back at the most.
+pub const TIMED_WAIT_MS: u64 = 2 * TIMED_EARLY_MS;
 /// Values up to this size may be read from a shard's leader on another node although there is a replica here. For larger ones, the gateway
 /// waits until its own replica has caught up.
 pub const SMALL_VALUES_BYTES: u64 = 32 << 10;

@@ -193,6 +193,8 @@ with_faults_of_transactions! {
     // ── Time in scripts
     /// A script's time ignores that of the script whose writes it reads.
     ScriptTimeUnseen "script-time-unseen" "P1" Nodes;
+    /// A script after `BEGIN` gets the time of the node's last script.
+    DraftTimeStandsStill "draft-time-stands-still" "P1" Nodes;
     /// The TTLs of a script count from its gateway's clock.
     TtlsByGatewayClock "ttls-by-gateway-clock" "P6" Nodes;
     /// The time that a script has seen makes keys expire.
@@ -207,6 +209,14 @@ with_faults_of_transactions! {
     SweepsHideWrites "sweeps-hide-writes" "P1" Expiries;
     /// A commit that has read a hash with expiring fields is accepted whatever has happened to the hash.
     DigestUnchecked "digest-unchecked" "P1" Expiries;
+
+    // ── One time on all shards
+    /// Each shard counts the TTLs of a transaction from its own time.
+    ShardsCountOwnTime "shards-count-own-time" "P1" Nodes;
+    /// A transaction commits although a key has expired between the prepares of its shards.
+    ValidityIgnored "validity-ignored" "P1" Nodes;
+    /// After that, the next attempt doesn't ask the leaders to wait for its time.
+    SharedTimeUnawaited "shared-time-unawaited" "P28" Expiries;
 
     // ── Reservations
     /// Coordinators hold no transactions back for a script on all keys, so it hardly ever succeeds beside them.

@@ -367,8 +367,15 @@ impl Keyspace {
     /// Whether a key, or a field of a hash, expires at or before `now`.
     #[must_use]
     pub fn has_expired(&self, now: Millis) -> bool {
-        self.databases()
-            .any(|(_, database)| database.next_expiry().is_some_and(|at| at <= now))
+        self.next_expiry().is_some_and(|at| at <= now)
+    }
+
+    /// The earliest expiry of a key or field, even if that has passed.
+    pub(crate) fn next_expiry(&self) -> Option<Millis> {
+        let each = self
+            .databases()
+            .filter_map(|(_, database)| database.next_expiry());
+        each.min()
     }
 
     /// Whether a field of any hash expires at or before `now`.

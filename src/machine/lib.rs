@@ -87,6 +87,7 @@ pub use shard::listing::{Listing, Row, State, Wait};
 pub use shard::recovery::{Holdings, SlotRepair};
 pub use shard::replies::LARGE_VOTE;
 pub use shard::serving::{Ahead, Preview};
+pub use shard::shared_time::{SharedTime, Validity};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;
 pub use shard::yielding::{Peaks, Yield};

@@ -257,7 +257,13 @@ impl Shard {
                 None => Seen::Conflict,
             });
         }
-        let run = |view: &mut Overlay<'_>| replies::truncated(commands, view, false);
+        // The reads of other shards check afterwards that nothing has expired, so the validity isn't needed.
+        let run = |view: &mut Overlay<'_>| {
+            if let Some(scope) = &scope {
+                view.set_now(self.time_for(&terms.options, scope, view.now()).0);
+            }
+            replies::truncated(commands, view, false)
+        };
         let (replies, missed) = self.look(seed, misses, now, run);
         let touched = match scope.filter(|_| versions) {
             None => Vec::new(),

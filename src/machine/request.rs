@@ -384,10 +384,13 @@ impl Request {
         }
     }
 
-    /// The time that the request's log entry must have, if any.
+    /// The time that the leader shall give the request's log entry, if any.
     #[must_use]
     pub fn at(&self) -> Option<Millis> {
-        self.terms()?.conditions.iter().find_map(Condition::at)
+        let Terms { conditions, options } = self.terms()?;
+        let awaited = options.shared_time().filter(|shared| shared.is_awaited);
+        let required = conditions.iter().find_map(Condition::at);
+        required.or(awaited.map(|shared| shared.time))
     }
 
     /// The terms of a request that runs or prepares commands.

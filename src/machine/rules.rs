@@ -162,6 +162,8 @@ impl Rules {
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The rules of release 0.5.0.
     pub const RELEASE_0_5: Rules = Rules(7);
+    /// [`RequestOption::SharedTime`]. Of the same release as [`Rules::RELEASE_0_5`].
+    pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -249,6 +251,7 @@ impl Request {
             RequestOption::Watch | RequestOption::Renewed => Rules::EXACT_WATCHES,
             RequestOption::Unrecorded(_) => Rules::UNRECORDED_READS,
             RequestOption::AllowsOom => Rules::REDO,
+            RequestOption::SharedTime(_) => Rules::SHARED_TIME,
             RequestOption::Yield(Yield::Joined) => Rules::JOINED_WRITES,
             RequestOption::Yield(_) => Rules::YIELDS,
         });

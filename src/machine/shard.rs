@@ -12,7 +12,7 @@
 //! Wait-die (Rosenkrantz, Stearns, Lewis, 1978): a prepare waits only for younger transactions, so waits cannot form a cycle. A `Run`
 //! holds no locks while it waits, so it may wait for any.
 //!
-//! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase` and `stamps` transactions. `eviction` also removes expired
+//! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase`, `shared_time` and `stamps` transactions. `eviction` also removes expired
 //! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
 //! `feeds` serves change feeds, and `watching` is for `WATCH` of absent keys.
 
@@ -34,6 +34,7 @@ pub(crate) mod run;
 mod script_time;
 pub(crate) mod second_phase;
 pub(crate) mod serving;
+pub(crate) mod shared_time;
 mod slots;
 pub(crate) mod stamps;
 pub(crate) mod strict;
@@ -208,13 +209,7 @@ impl Shard {
     /// Whether the attempt is prepared or committed here, as long as that is remembered.
     #[must_use]
     pub fn takes_part_in(&self, attempt: AttemptId) -> bool {
-        let Head {
-            prepared,
-            kept,
-            finished,
-            ..
-        } = &self.head;
-        prepared.contains_key(&attempt) || kept.contains_key(&attempt) || finished.get(attempt) == Some(true)
+        self.stored_vote(attempt).is_some()
     }
 
     /// Whether the attempt waits for locks before it can be prepared here.

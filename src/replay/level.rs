@@ -9,6 +9,7 @@ use crate::machine::{
     Batch, Body, Holdings, Origin, Released, Request, Response, Shard, SlotRepair, SlotSet, SlotStep,
 };
 use crate::ring::recovery::newest_holders;
+use crate::txn::do_votes_commit;
 
 /// What the groups depend on.
 #[derive(Debug, Default)]
@@ -90,15 +91,15 @@ impl Known {
     }
 
     /// Decides about the attempts that are still prepared somewhere: one is committed if that is so anywhere, or if all participants have
-    /// prepared it.
+    /// prepared it, and a coordinator would commit it by their votes.
     fn decide(mut self, lines: &BTreeMap<GroupId, Line>) -> BTreeSet<AttemptId> {
-        let takes_part = |attempt: AttemptId, group: &GroupId| {
-            let shard = lines.get(group).and_then(|line| line.machine.as_shard());
-            shard.is_some_and(|shard| shard.takes_part_in(attempt))
+        let vote = |attempt: AttemptId, group: &GroupId| {
+            let shard = lines.get(group)?.machine.as_shard()?;
+            Some((*group, shard.stored_vote(attempt)?.to_vec()))
         };
         let all_have = |(attempt, all): (&AttemptId, &Vec<GroupId>)| {
-            let prepared = all.iter().all(|group| takes_part(*attempt, group));
-            prepared.then_some(*attempt)
+            let votes = all.iter().map(|group| vote(*attempt, group));
+            do_votes_commit(votes.collect::<Option<_>>()?).then_some(*attempt)
         };
         self.committed.extend(self.staged.iter().filter_map(all_have));
         self.committed

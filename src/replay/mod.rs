@@ -12,8 +12,8 @@
 //! the log had no further entry at a later time (`line.rs`). An archive that just ends proves nothing, since the group may have moved to
 //! nodes that archive nothing.
 //!
-//! **Open transactions** end as the cluster would end them: one that is committed anywhere, or prepared by all participants, is committed,
-//! and any other one has never happened.
+//! **Open transactions** end as the cluster would end them: one that is committed anywhere, or prepared by all participants with votes that
+//! fit together, is committed, and any other one has never happened.
 
 mod level;
 mod line;

@@ -15,7 +15,7 @@ use super::coordinator::{Answer, Coordinator, Effect, Part};
 use super::now::Now;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, TxnId, mutant};
-use quorate_machine::{Decide, Decision, Failed, Finish, LARGE_VOTE, Staged, unrecorded};
+use quorate_machine::{Decide, Decision, Failed, Finish, LARGE_VOTE, Staged, Validity, unrecorded};
 
 /// Interval at which commit records are written, many in one log entry. No client waits for them.
 const RECORD_EVERY_MS: Millis = 50;
@@ -113,6 +113,27 @@ fn are_too_large(participants: &[(GroupId, Vec<Reply>)]) -> bool {
     replies_in(participants).map(Reply::weight).sum::<usize>() > REPLIES_BYTES_MAX
 }
 
+/// Leaves only the replies to commands in a vote. Returns whether it was marked as large.
+fn remove_marks(vote: &mut Vec<Reply>) -> bool {
+    let is_large = vote.pop_if(|last| *last == LARGE_VOTE).is_some();
+    vote.pop_if(|last| Validity::from_reply(last).is_some());
+    is_large
+}
+
+/// The span of time in which all votes are valid.
+pub(super) fn common_validity(votes: &BTreeMap<GroupId, Vec<Reply>>) -> Validity {
+    if mutant::is(Mutant::ValidityIgnored) {
+        return Validity::ALWAYS;
+    }
+    Validity::of_votes(votes.values().map(Vec::as_slice))
+}
+
+/// Whether a staged attempt is committed, if these are the stored votes of all its participants.
+#[must_use]
+pub fn do_votes_commit(votes: BTreeMap<GroupId, Vec<Reply>>) -> bool {
+    remembered(votes).is_some()
+}
+
 /// The answer of the leader that has committed an attempt by these votes. Later answers have only what is `recorded`.
 pub(super) fn first_answer(
     votes: BTreeMap<GroupId, Vec<Reply>>,
@@ -120,7 +141,7 @@ pub(super) fn first_answer(
 ) -> Answer {
     let mut participants: Vec<_> = votes.into_iter().collect();
     for (_, replies) in &mut participants {
-        replies.pop_if(|last| *last == LARGE_VOTE);
+        remove_marks(replies);
     }
     if !are_too_large(&participants) {
         return Answer::Committed(participants);
@@ -133,13 +154,16 @@ pub(super) fn first_answer(
     Answer::Committed(recorded.to_vec())
 }
 
-/// The replies of an attempt that all participants have prepared. `None`: they don't fit into a commit record, so the attempt is aborted.
-/// This depends only on the [`stored_votes`], so every leader that finds the attempt staged decides alike.
+/// The replies of an attempt that all participants have prepared. `None`: the attempt is aborted, because they have no moment in common, or
+/// don't fit into a commit record. This depends only on the [`stored_votes`], so every leader that finds the attempt staged decides alike.
 pub(super) fn remembered(votes: BTreeMap<GroupId, Vec<Reply>>) -> Option<Vec<(GroupId, Vec<Reply>)>> {
+    if common_validity(&votes).is_empty() {
+        return None;
+    }
     let mut participants: Vec<_> = votes.into_iter().collect();
     let mut may_abort = false;
     for (_, replies) in &mut participants {
-        may_abort |= replies.pop_if(|last| *last == LARGE_VOTE).is_some();
+        may_abort |= remove_marks(replies);
     }
     if are_too_large(&participants) {
         if may_abort && !mutant::is(Mutant::LargeVotesCommit) {

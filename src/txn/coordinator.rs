@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::admission::{Admission, Lane};
-use super::committing::{Committing, first_answer, remembered, stored_votes, too_large};
+use super::committing::{Committing, common_validity, first_answer, remembered, stored_votes, too_large};
 use super::now::Now;
 use super::resolving::Resolving;
 use super::retried::Retried;
+use super::shared_time::ShardClock;
 use quorate_base::bounds::ATTEMPTS_BEFORE_WRAP;
 use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, RetryReason, TxnId, mutant};
 use quorate_machine::{
@@ -145,6 +146,7 @@ pub(super) struct Active {
     pub(super) tries: u32,
     /// The last attempt that a participant has refused permanently.
     pub(super) refused: Option<AttemptId>,
+    pub(super) clock: Option<ShardClock>,
     pub(super) phase: Phase,
 }
 
@@ -282,6 +284,15 @@ impl Coordinator {
         let Some(votes) = active.take_votes() else {
             return Vec::new();
         };
+        let common = common_validity(&votes);
+        if let Some(clock) = active.clock.as_mut().filter(|_| common.is_empty()) {
+            // No leader can commit the attempt by these votes, so it counts as refused.
+            clock.note_miss(common, now);
+            active.refused = Some(attempt);
+            let mut effects = self.abort_attempt(attempt);
+            effects.extend(self.start(attempt.txn, now));
+            return effects;
+        }
         let Some(participants) = remembered(stored_votes(&votes, &active.txn.parts)) else {
             let shard = active.txn.parts[0].shard;
             return self.end_refused(attempt, shard, No::Failed(too_large()), now);

@@ -4,6 +4,7 @@
 //! ```text
 //!  begin ─▶ Queued ─admitted─▶ Preparing ─staged, all voted yes─▶ answer, Committing ─acknowledged and recorded─▶ removed
 //!                                  ├─ no: key locked ─▶ abort the attempt ─▶ Waiting ─▶ Preparing (next attempt)
+//!                                  ├─ all yes, but at no common moment ─▶ abort the attempt ─▶ Preparing (next attempt)
 //!                                  ├─ no: send it again ─▶ abort the attempt, answer; the gateway begins it again (`retried.rs`)
 //!                                  ├─ no: other reason, or deadline ─▶ abort the attempt, answer
 //!                                  └─ participant unreachable, or log disagrees ─▶ Deciding ─▶ the log's decision
@@ -20,8 +21,9 @@
 //! **The commit point.** The coordinator logs the attempt as *staged*, with its participants, while these prepare it (parallel commit,
 //! `machine/coordinator.rs`). To prepare, a participant checks the conditions, runs the commands into a buffer and locks the keys, all in
 //! one log entry. The attempt is committed as soon as it is staged and all participants have prepared it. That is a fact about the logs,
-//! whoever knows it, so the client can be answered after one round, before a decision is logged. The one exception is an attempt whose
-//! stored replies don't fit into a record. That too follows from the logs alone (`committing.rs`).
+//! whoever knows it, so the client can be answered after one round, before a decision is logged. The exceptions are an attempt whose
+//! stored replies don't fit into a record, and one whose keys have expired between its prepares (`machine/shard/shared_time.rs`). These too
+//! follow from the logs alone (`committing.rs`).
 //!
 //! **All leaders decide alike.** A new leader that finds an attempt staged asks each participant through its log (`resolving.rs`). It gets
 //! the same votes as its predecessor, because votes never change:
@@ -71,9 +73,11 @@ mod scheduler;
 mod scratch;
 pub mod sequencer;
 mod serving;
+mod shared_time;
 mod stamped;
 mod starting;
 
+pub use committing::do_votes_commit;
 pub use coordinator::{Answer, Coordinator, Effect, Part, Query, Txn};
 pub use execution::{Execution, Outcome, Transaction};
 pub use now::Now;

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  staged ─▶ Inquire each participant ─┬─ all have prepared ─▶ commit
-//!                                      └─ one refuses, or their replies are too large ─▶ abort
+//!                                      └─ one refuses, or their votes don't fit together ─▶ abort
 //! ```
 //!
 //! A participant that refuses records that, so it can never prepare the attempt later.

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::admission::Lane;
 use super::coordinator::{Active, Coordinator, Effect, Part, Phase, Txn};
 use super::now::Now;
+use super::shared_time::ShardClock;
 use quorate_base::bounds::ATTEMPTS_BEFORE_WRAP;
 use quorate_base::{AttemptId, GroupId, Mutant, TxnId, mutant};
 use quorate_machine::key_table::key_hash;
@@ -30,6 +31,7 @@ impl Coordinator {
         let (retried, is_awaited) = (self.retried.remove(&id), self.take_reservation(&txn));
         let active = Active {
             ends: now.steady + txn.deadline.saturating_sub(now.replicated),
+            clock: ShardClock::of(&txn, now),
             txn,
             lanes: lanes.clone().unwrap_or_default(),
             first: retried.as_ref().map_or(0, |retried| retried.first),
@@ -62,7 +64,7 @@ impl Coordinator {
         ATTEMPTS_BEFORE_WRAP.note_if(self.attempts == u32::MAX);
         // 0 stands for no attempt.
         self.attempts = self.attempts.checked_add(1).unwrap_or(1);
-        active.begin_attempt(self.attempts);
+        active.begin_attempt(self.attempts, now);
         let attempt = AttemptId {
             txn: id,
             term,
@@ -85,7 +87,12 @@ impl Active {
         all
     }
 
-    fn begin_attempt(&mut self, number: u32) {
+    fn begin_attempt(&mut self, number: u32, now: Now) {
+        if let Some(clock) = self.clock {
+            for part in &mut self.txn.parts {
+                part.terms.options.set_shared_time(clock.shared_time(now));
+            }
+        }
         self.number = number;
         if self.first == 0 {
             self.first = number;

@@ -291,5 +291,8 @@ fn a_timed_commit_on_a_hash_ignores_expired_fields_but_no_write() {
 #[cfg(any(feature = "mutants", debug_assertions))]
 #[test]
 fn the_faults_of_timed_commits_are_found() {
-    test_support::mutants::assert_found(quorate_base::mutant::Hunt::Expiries, &["expiry::a_timed"]);
+    test_support::mutants::assert_found(
+        quorate_base::mutant::Hunt::Expiries,
+        &["expiry::a_timed", "shared_time::"],
+    );
 }

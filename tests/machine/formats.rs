@@ -130,6 +130,11 @@ fn options() {
     check(&Terms::from(RequestOption::Unrecorded(1..2)), "010d0102");
     check(&Terms::from(RequestOption::Watch), "010e");
     check(&Terms::from(RequestOption::Renewed), "010f");
+    let shared = quorate_machine::SharedTime {
+        time: 7,
+        is_awaited: true,
+    };
+    check(&Terms::from(RequestOption::SharedTime(shared)), "01120701");
 }
 
 /// Replicas compare digests of their encoded state, which has the requests that wait for locks.

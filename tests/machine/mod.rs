@@ -39,6 +39,7 @@ mod rewind;
 mod rules;
 mod scanning;
 mod sessions;
+mod shared_time;
 pub mod slots;
 mod snapshot;
 mod stamps;

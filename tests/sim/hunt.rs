@@ -164,6 +164,11 @@ hunts! {
         sick_nodes_stay_ready: 1, "a sick node is ready";
         sick_without_comparison: 2, "a false alarm";
     }
+    OF_SIMULTANEITY {
+        shards_count_own_time: 0, "TTLs count from different times";
+        validity_ignored: 0, "keys expire apart";
+        draft_time_stands_still: 0, "TIME is wrong";
+    }
     OF_SKEW {
         ttls_by_gateway_clock: 0, "a TTL is too long";
         script_time_expires_keys: 0, "a TTL is too short";

@@ -70,6 +70,7 @@ mod series;
 mod shape;
 mod sharding;
 mod sick;
+mod simultaneous;
 mod skewed;
 mod spreading;
 mod strays;

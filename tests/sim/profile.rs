@@ -66,6 +66,8 @@ pub enum Scenario {
     Abandoned(Outage),
     /// A node's clock is ahead by so many milliseconds (`skewed.rs`).
     Skewed(i64),
+    /// Transactions over all shards use keys that expire together (`simultaneous.rs`).
+    Simultaneous,
     /// Some of the keys of a read are always locked (`busy.rs`).
     Busy,
     /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).

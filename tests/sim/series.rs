@@ -259,6 +259,11 @@ series! {
         draw: Profile::draw_busy,
         events: ["busy keys read"],
     }
+    OF_SIMULTANEITY: a_transaction_sees_one_moment_on_all_its_shards {
+        seeds: 3,
+        draw: Profile::draw_simultaneous,
+        events: ["transactions amid expiries"],
+    }
     OF_SKEW: no_gateway_shortens_a_ttl {
         seeds: 4,
         draw: Profile::draw_skewed,

@@ -184,6 +184,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
         writer: Arc::clone(&writer),
     });
     let plans = Arc::new(Plans {
+        time: Arc::clone(&time),
         planner: Arc::clone(&planner),
         situation: Arc::clone(&situation),
         reader: Arc::clone(&reader),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::commands::{Delivery, SetCondition};
 use crate::request::Placed;
-use crate::{Condition, Rank, RequestOption, Segment, Terms, Yield};
+use crate::{Condition, Rank, RequestOption, Segment, SharedTime, Terms, Yield};
 use quorate_base::{Micros, Millis, encoded_as};
 
 /// A damaged length reserves room for at most so many conditions.
@@ -41,6 +41,7 @@ enum Clause<'a> {
     Renewed,
     Entries(Cow<'a, Bytes>, u64),
     Value(Cow<'a, Bytes>, Cow<'a, SetCondition>),
+    SharedTime(Millis, bool),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -102,6 +103,7 @@ impl<'a> From<&'a RequestOption> for Clause<'a> {
             RequestOption::Unrecorded(commands) => Clause::Unrecorded(commands.clone()),
             RequestOption::Watch => Clause::Watch,
             RequestOption::Renewed => Clause::Renewed,
+            RequestOption::SharedTime(shared) => Clause::SharedTime(shared.time, shared.is_awaited),
         }
     }
 }
@@ -149,6 +151,9 @@ impl From<Clause<'_>> for Term {
             Clause::Unrecorded(commands) => Term::Option(RequestOption::Unrecorded(commands)),
             Clause::Watch => Term::Option(RequestOption::Watch),
             Clause::Renewed => Term::Option(RequestOption::Renewed),
+            Clause::SharedTime(time, is_awaited) => {
+                Term::Option(RequestOption::SharedTime(SharedTime { time, is_awaited }))
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::Condition;
-use crate::{Segment, Yield};
+use crate::{Segment, SharedTime, Yield};
 use quorate_base::Micros;
 
 /// The conditions and options of a request.
@@ -32,6 +32,8 @@ pub enum RequestOption {
     /// The leader has found that all [`Condition::Absent`] held when it got the request. If they alone fail, although their keys are
     /// absent, the request has to be sent again (`shard/watching.rs`).
     Renewed,
+    /// For a prepare, or a read of several shards (`shard/shared_time.rs`).
+    SharedTime(SharedTime),
 }
 
 /// The options of a request. A kind may occur several times, since a commit has those of all its jobs.
@@ -82,6 +84,21 @@ impl Options {
             _ => None,
         });
         times.max()
+    }
+
+    #[must_use]
+    pub fn shared_time(&self) -> Option<SharedTime> {
+        self.iter().find_map(|option| match option {
+            RequestOption::SharedTime(shared) => Some(*shared),
+            _ => None,
+        })
+    }
+
+    /// Replaces the [`RequestOption::SharedTime`], or adds it.
+    pub fn set_shared_time(&mut self, shared: SharedTime) {
+        self.0
+            .retain(|placed| !matches!(placed.option, RequestOption::SharedTime(_)));
+        self.add(RequestOption::SharedTime(shared));
     }
 
     /// The lowest [`RequestOption::RepliesWithin`].

@@ -2,6 +2,7 @@
 
 use super::replies;
 use super::room::defers;
+use super::shared_time::Validity;
 use super::stamps::stamp;
 use super::strict::failed;
 use super::yielding::Yield;
@@ -119,7 +120,8 @@ impl Shard {
         }
         self.sweep_before_locking(&prepare.scope, applying.version);
         applying.renew_seed(self.keyspace.rules);
-        let mut view = Overlay::new(&self.keyspace, self.head.time, applying.seed);
+        let (time, validity) = self.time_for(options, &prepare.scope, self.head.time);
+        let mut view = Overlay::new(&self.keyspace, time, applying.seed);
         // The key is locked from now on, so no other grant can come between this entry and that of the commit.
         view.grants = self.keyspace.grants.within(applying.version);
         view.room = room;
@@ -137,6 +139,7 @@ impl Shard {
         if let Some(failed) = failed(prepare.strict, &prepare.commands, &replies) {
             return self.refuse(prepare, No::Failed(failed));
         }
+        replies.extend(validity.map(Validity::reply));
         replies::mark_if_large(&mut replies, self.keyspace.rules);
         applying.spend(&view);
         let grants = view.grants;

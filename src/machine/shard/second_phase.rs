@@ -25,6 +25,16 @@ impl Shard {
             .map(|(&attempt, kept)| (attempt, kept.coordinator))
     }
 
+    /// The replies of the vote for an attempt that is prepared or committed here, as long as that is remembered.
+    #[must_use]
+    pub fn stored_vote(&self, attempt: AttemptId) -> Option<&[Reply]> {
+        let prepared = self.head.prepared.get(&attempt).map(|intent| &intent.replies[..]);
+        prepared
+            .or_else(|| Some(&self.head.kept.get(&attempt)?.replies))
+            // The coordinator's log has the decision together with the replies, so these are not used.
+            .or_else(|| (self.head.finished.get(attempt) == Some(true)).then_some(&[]))
+    }
+
     /// Votes yes if the attempt is prepared or committed here. Otherwise votes no, and refuses the attempt from now on.
     pub(crate) fn inquire(
         &mut self,
@@ -32,17 +42,11 @@ impl Shard {
         deadline: Millis,
         applying: &mut Applying,
     ) -> Response {
-        if let Some(intent) = self.head.prepared.get(&attempt) {
-            return Response::Vote(Vote::Yes(intent.replies.clone()));
+        if let Some(replies) = self.stored_vote(attempt) {
+            return Response::Vote(Vote::Yes(replies.to_vec()));
         }
-        if let Some(kept) = self.head.kept.get(&attempt) {
-            return Response::Vote(Vote::Yes(kept.replies.clone()));
-        }
-        match self.head.finished.get(attempt) {
-            // The coordinator's log has the decision together with the replies, so these are not used.
-            Some(true) => return Response::Vote(Vote::Yes(Vec::new())),
-            Some(false) => {}
-            None => self.rule_out(attempt, deadline),
+        if self.head.finished.get(attempt).is_none() {
+            self.rule_out(attempt, deadline);
         }
         self.refuse_parked(attempt, applying);
         Response::Vote(Vote::No(No::Late))

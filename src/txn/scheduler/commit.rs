@@ -35,6 +35,8 @@ pub struct Commit {
     pub conditions: Vec<Condition>,
     /// The coordinator that records the members, if there are any.
     pub coordinator: Option<GroupId>,
+    /// Whether it has the effects of jobs that have run at the gateway, at a time that was chosen there.
+    is_computed: bool,
     own: Option<Number>,
     shares: Vec<Share>,
     segments: BTreeMap<u16, Vec<Segment>>,
@@ -88,7 +90,10 @@ impl Commit {
         used: &Used,
         plan: impl Fn(&[Command], &[Condition]) -> Option<Plan>,
     ) -> Option<Commit> {
-        let mut commit = Commit::default();
+        let mut commit = Commit {
+            is_computed: true,
+            ..Commit::default()
+        };
         // Messages and changes of whole databases don't tell which job they are of.
         let has_other_effects = commands.iter().any(|command| {
             matches!(command, Command::Publish { .. }) || !matches!(command.touches(), Touches::Keys(_))
@@ -200,6 +205,12 @@ impl Commit {
             });
         }
         self.shares.push(share);
+    }
+
+    /// Whether several shards run clients' commands, and have to do so at one time.
+    #[must_use]
+    pub fn needs_shared_time(&self) -> bool {
+        !self.is_computed && self.work.len() > 1
     }
 
     #[must_use]

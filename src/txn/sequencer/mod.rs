@@ -8,7 +8,7 @@
 //!
 //! | [`Hold`] | who waits | for what | at most | details |
 //! |---|---|---|---|---|
-//! | `Time` | a commit with `Condition::At` | the time as of which it has read | twice [`TIMED_EARLY_MS`] | below |
+//! | `Time` | a commit with `Condition::At`, or an awaited `SharedTime` | the time as of which it runs | [`TIMED_WAIT_MS`] | below |
 //! | `Turn` | a plain write | transactions that take turns on its keys | a second, or what a reservation has asked for | `turns.rs` |
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
 //! | `BlockedClient` | a plain write | the clients whose elements it would take | 200 looks | `precedence.rs` |
@@ -35,7 +35,7 @@
 //!
 //! A timed commit has seen the keys as they will be at its time, because keys kept expiring between its earlier runs and their commits. It
 //! gets an entry with exactly that time, and no entry before it has a later one ([`Sequencer::next_time`]). If it is late or the leader
-//! changes, its condition fails, and the gateway tries again.
+//! changes, its condition fails, and the gateway tries again. A prepare waits in the same way when its shards have to run at exactly the same time.
 //!
 //! Not here: waits for locks, which are replicated state (`machine/shard.rs`), and the order in which a gateway or a coordinator starts
 //! its transactions (`scheduler/`, `admission.rs`).
@@ -50,7 +50,7 @@ pub use self::claims::{Claim, Claimant, LockedReads};
 use self::precedence::Behind;
 pub use self::turns::{Holder, Turns};
 use quorate_base::bounds::BATCH_REQUESTS_MAX;
-use quorate_base::limits::TIMED_EARLY_MS;
+use quorate_base::limits::TIMED_WAIT_MS;
 use quorate_base::{Millis, Mutant, mutant};
 use quorate_machine::{Body, Machine, Preview, Request, RequestOption, Shard, Yield};
 
@@ -342,7 +342,7 @@ fn obstacle_to<T: Sequenced>(
     if let Priority::Timed(time) = one.priority
         // The clock of a gateway may be far ahead. Its request fails at once instead of timing out.
         && let early @ 1.. = time.saturating_sub(view.entry_time)
-        && early <= 2 * TIMED_EARLY_MS
+        && early <= TIMED_WAIT_MS
         && !mutant::is(Mutant::CommitTimeIgnored)
     {
         return Some((Hold::Time, view.now + Duration::from_millis(early)));

@@ -2,7 +2,7 @@
 //! the gateway's clock. With a clock that is behind, `SET … PX` would end early. With one that is ahead, `PEXPIREAT` would.
 //!
 //! Usually all nodes agree on the time. They differ by small skews, and by larger ones while only two clocks are known (`raft/clocks.rs`). A
-//! batch has one time, so if the leaders of its shards disagree, it takes the latest.
+//! transaction has one time, so if the leaders of its shards disagree, it takes the latest.
 //!
 //! A deadline counts from the later of the wall clock and replicated time. Otherwise, after a leader's clock was ahead, each new deadline
 //! would have passed already.
@@ -23,6 +23,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::serving::time::HybridClock;
 use quorate_base::{GroupId, Millis, Mutant, mutant};
+use quorate_machine::{Rules, SharedTime};
 use quorate_raft::{Clocks, Groups};
 
 /// Smaller differences between times are due to their measurement.
@@ -95,10 +96,27 @@ impl ClusterTime {
 
     /// How far the latest of these keys' shards is behind [`ClusterTime::now`]. It is 0 if the clocks agree, and `None` without keys.
     pub(crate) fn lag_of(&self, keys: &[Bytes]) -> Option<Millis> {
-        let (ring, mut least) = (self.planner.ring(), None);
-        for key in keys {
+        let ring = self.planner.ring();
+        self.lag_of_shards(keys.iter().map(|key| ring.shard_of(key)))
+    }
+
+    /// The time for a request whose commands run at these shards. `None` until all shards know the option.
+    pub(crate) async fn shared_time(&self, shards: impl Iterator<Item = u16>) -> Option<SharedTime> {
+        if self.planner.agreed_rules() < Rules::SHARED_TIME {
+            return None;
+        }
+        self.sure().await;
+        Some(SharedTime {
+            time: self.now().saturating_sub(self.lag_of_shards(shards)?),
+            is_awaited: false,
+        })
+    }
+
+    fn lag_of_shards(&self, shards: impl Iterator<Item = u16>) -> Option<Millis> {
+        let mut least = None;
+        for shard in shards {
             let now = self.now();
-            let time = self.time_of(GroupId::Shard(ring.shard_of(key)));
+            let time = self.time_of(GroupId::Shard(shard));
             let lag = time.map_or(0, |time| now.saturating_sub(time));
             if lag <= TOLERANCE_MS || mutant::is(Mutant::TtlsByGatewayClock) {
                 return Some(0);

@@ -18,7 +18,7 @@ use crate::serving::execute::planner::Planner;
 use crate::serving::execute::time::{ClusterTime, TOLERANCE_MS};
 use crate::serving::pubsub::PubSub;
 use quorate_base::slot::SLOTS;
-use quorate_base::{Micros, Millis, Reply, Result};
+use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
 use quorate_host::{BoxFuture, is_simulated};
 use quorate_machine::{ChannelMessage, Condition, Held};
 use quorate_ring::Ring;
@@ -157,11 +157,16 @@ impl Values {
     /// the earliest expiry among the values, since the shards have reported them as not expired. `expiry_of_all` is that of a run on all
     /// keys.
     pub(crate) fn begin(&mut self, expiry_of_all: Option<Millis>) {
-        if self.is_timed || self.are_given {
+        if self.is_timed || self.are_given && mutant::is(Mutant::DraftTimeStandsStill) {
+            return;
+        }
+        // This also advances the clock from which scripts get their `TIME`.
+        let precise = self.around.time.precise_now();
+        if self.are_given {
             return;
         }
         // What `TIME` replies may be further ahead, after a script on a node with a wrong clock.
-        let now = (self.around.time.precise_now() / 1000).min(self.around.time.now());
+        let now = (precise / 1000).min(self.around.time.now());
         let now = now.saturating_sub(self.lag.get().unwrap_or(0));
         let expiries = self
             .ready

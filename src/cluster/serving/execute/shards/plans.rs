@@ -14,10 +14,11 @@ use super::writer::Writer;
 use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::situation::LiveSituation;
+use crate::serving::execute::time::ClusterTime;
 use crate::serving::execute::time_limit::TimeLimit;
 use quorate_base::{Error, Reply, Result, RetryReason};
 use quorate_host::BoxFuture;
-use quorate_machine::{Command, Condition};
+use quorate_machine::{Command, Condition, RequestOption, Terms};
 use quorate_txn::{
     Commit, Driver, Execution, Job, Next, Optimistic, Outcome, Plan, Route, Tried, Work, serve,
 };
@@ -31,6 +32,7 @@ const SNAPSHOT_TIME: Duration = Duration::from_millis(2);
 pub(crate) struct Plans {
     pub planner: Arc<Planner>,
     pub situation: Arc<LiveSituation>,
+    pub time: Arc<ClusterTime>,
     pub reader: Arc<Reader>,
     pub writer: Arc<Writer>,
     pub records: Arc<Records>,
@@ -42,6 +44,13 @@ impl Plans {
         let context = asked.context;
         let mut plan = job.plan.take().unwrap_or_default();
         let shards = plan.work.len();
+        // No single read of several shards replies a time.
+        if route == Route::Snapshot
+            && job.request.commands.len() > 1
+            && let Some(shared) = self.time.shared_time(plan.work.keys().copied()).await
+        {
+            plan.add_options(&Terms::from(RequestOption::SharedTime(shared)).options);
+        }
         let ran = match route {
             Route::Read => {
                 let read = self

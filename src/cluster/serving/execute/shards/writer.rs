@@ -315,6 +315,18 @@ impl Writer {
         }
     }
 
+    async fn parts_of(&self, commit: &Commit) -> Vec<Part> {
+        let mut parts: Vec<Part> = commit.work.iter().map(part_of).collect();
+        if commit.needs_shared_time()
+            && let Some(shared) = self.time.shared_time(commit.work.keys().copied()).await
+        {
+            for part in &mut parts {
+                part.terms.options.set_shared_time(shared);
+            }
+        }
+        parts
+    }
+
     async fn transact_once(
         &self,
         commit: &Commit,
@@ -336,7 +348,7 @@ impl Writer {
             below: number.below(),
             started: self.time.now(),
             deadline: self.time.latest_time() + timeout.as_millis() as u64,
-            parts: commit.work.iter().map(part_of).collect(),
+            parts: self.parts_of(commit).await,
             strict: mode == Mode::Strict,
             members: Vec::new(),
         };
