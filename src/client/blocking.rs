@@ -327,6 +327,11 @@ impl Transaction {
         self.inner.strict();
     }
 
+    /// Commits only if the condition holds. See [`client::Transaction::require`](super::Transaction::require).
+    pub fn require(&mut self, condition: super::Condition) {
+        self.inner.require(condition);
+    }
+
     /// Ends the closure: [`Client::transaction`] commits the buffered writes and then returns `value`.
     ///
     /// # Errors

@@ -83,6 +83,7 @@ pub mod blocking;
 mod cache;
 mod calls;
 mod commands;
+mod conditions;
 mod connection;
 mod consumer;
 mod credentials;
@@ -119,6 +120,7 @@ pub use args::{Args, ToArgs};
 use calls::backoff::Turn;
 #[doc(hidden)]
 pub use commands::COMMANDS;
+pub use conditions::Condition;
 use connection::{Connection, Reach};
 pub use consumer::{Consumer, Delivered, Entry};
 pub use credentials::Credentials;

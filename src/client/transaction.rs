@@ -10,6 +10,7 @@ use tracing::Instrument;
 
 use super::calls::backoff::Backoff;
 use super::calls::{is_cut_off, may_retry};
+use super::conditions::{Condition, exec_if};
 use super::connection::Connection;
 use super::numbers::Numbered;
 use super::reply::error_of;
@@ -30,6 +31,7 @@ pub struct Transaction {
     /// Keys that other buffered writes change.
     changed: BTreeSet<Bytes>,
     queue: Vec<Request>,
+    conditions: Vec<Condition>,
     strict: bool,
 }
 
@@ -48,6 +50,7 @@ impl Transaction {
             written: BTreeMap::new(),
             changed: BTreeSet::new(),
             queue: Vec::new(),
+            conditions: Vec::new(),
             strict: false,
         }
     }
@@ -183,6 +186,28 @@ impl Transaction {
         self.strict = true;
     }
 
+    /// Commits only if the condition holds, before any of the transaction's writes. Otherwise [`Client::transaction`] returns an error for
+    /// which [`Error::is_unmet_condition`] is true. Unlike a read, this takes no round trip.
+    ///
+    /// ```
+    /// # use quorate::client::{Client, Condition, Error};
+    /// # async fn register(client: &Client) -> Result<bool, Error> {
+    /// let registered = client.transaction(|mut tx| async move {
+    ///     tx.require(Condition::absent("email:ann@example.com"));
+    ///     tx.set("email:ann@example.com", "17");
+    ///     tx.set("account:17", "ann@example.com");
+    ///     tx.commit(true)
+    /// });
+    /// match registered.await {
+    ///     Err(error) if error.is_unmet_condition() => Ok(false),
+    ///     other => other,
+    /// }
+    /// # }
+    /// ```
+    pub fn require(&mut self, condition: Condition) {
+        self.conditions.push(condition);
+    }
+
     /// Ends the closure: [`Client::transaction`] commits the buffered writes and then returns `value`.
     ///
     /// # Errors
@@ -212,7 +237,7 @@ pub(super) fn span() -> tracing::Span {
 /// The outcome of a commit.
 enum Settled<T> {
     Done(T),
-    /// A key that the transaction had read has changed. Running it again may succeed.
+    /// A key that the transaction had read has changed, or a condition doesn't hold. Running it again may succeed.
     Conflict,
     /// The server rejected a command, or one failed in a strict transaction. Nothing was written, and a retry would fail as well.
     Failed(Error),
@@ -226,15 +251,16 @@ impl<T> Committed<T> {
             client,
             mut connection,
             queue,
+            conditions,
             strict,
             ..
         } = transaction;
-        queue.iter().try_for_each(Request::check)?;
+        let exec = exec_if(&conditions);
+        queue.iter().chain([&exec]).try_for_each(Request::check)?;
         let mut number = client.number();
         // In front of MULTI, which would queue it. The id applies to EXEC.
         let once = number.stamp.once();
         let multi = Request::read("MULTI").arg(strict.then_some("STRICT"));
-        let exec = Request::read("EXEC");
         let requests: Vec<&Request> = [&once, &multi].into_iter().chain(&queue).chain([&exec]).collect();
         let deadline = Instant::now() + client.inner.options.timeout;
         match timeout_at(deadline, connection.ask(&requests)).await {
@@ -279,7 +305,8 @@ impl Client {
     ///
     /// # Errors
     /// - [`Error::Aborted`]: `tx.abort` was called, none of [`Options::conflict_tries`](super::Options::conflict_tries) runs could commit,
-    ///   the server rejected a queued command, or one failed in a [strict](Transaction::strict) transaction. Nothing was written.
+    ///   a [condition](Transaction::require) doesn't hold, the server rejected a queued command, or one failed in a
+    ///   [strict](Transaction::strict) transaction. Nothing was written.
     /// - [`Error::Unknown`]: the transaction may have been committed; ask [`Client::transaction_status`].
     /// - Any other error that `body` returns. Only [`Error::Unavailable`] runs it again.
     pub async fn transaction<T, F, R>(&self, body: F) -> Result<T>
@@ -343,6 +370,7 @@ impl Client {
     {
         let conflict = || Error::Aborted("its keys kept changing".into());
         let (mut backoff, mut last) = (Backoff::new(&self.inner.turn), conflict());
+        let mut earlier_conditions = Vec::new();
         for tries in 0..self.inner.options.conflict_tries.max(1) {
             if tries > 0 {
                 backoff
@@ -372,8 +400,17 @@ impl Client {
                 Err(error) => return Err(error),
             };
             let writes = self.note_writes(&committed.transaction.queue);
+            let conditions = committed.transaction.conditions.clone();
+            // Conditions may stem from reads that are outdated, so they count only when a second run has set them again.
+            let is_final = committed.transaction.watched.is_empty() || conditions == earlier_conditions;
             let settled = committed.settle().await;
             drop(writes);
+            // A conflict doesn't tell its cause.
+            let is_suspect = is_final && !conditions.is_empty() && matches!(settled, Ok(Settled::Conflict));
+            if is_suspect && !self.hold(&conditions).await? {
+                return Err(Error::unmet_condition());
+            }
+            earlier_conditions = conditions;
             match settled {
                 Ok(Settled::Done(value)) => return Ok(Some(value)),
                 Ok(Settled::Conflict) | Err(Error::Aborted(_)) => last = conflict(),

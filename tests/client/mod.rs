@@ -2,6 +2,7 @@
 //! equal replicas.
 #![expect(clippy::panic, reason = "a test fails by panicking")]
 
+mod conditions;
 mod contended;
 mod interactive;
 mod loading;
