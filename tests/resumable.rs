@@ -710,14 +710,31 @@ fn strangers(nodes: &Nodes) {
     check(&Connection::open(nodes).run_twice(&lines), "OK; 400000");
 }
 
+/// The helper of such a package pins its connection, and can't say so.
+#[test]
+fn only_a_package_of_0_4_may_begin_without_a_declaration() {
+    let nodes = Nodes::start(|text| text);
+    let mut connection = Connection::open(&nodes);
+    check(&connection.run("BEGIN; INCR old; COMMIT"), "OK; 1; OK");
+    connection.socket.send(&pipeline("PART "));
+    check(
+        &connection.run("BEGIN; INCR old; COMMIT"),
+        "(error) ERR BEGIN needs a pinned…; (error) EXECABORT…; (error) EXECABORT…",
+    );
+    check(&connection.run("BEGIN PINNED; INCR old; COMMIT"), "OK; 2; OK");
+}
+
 fn conditions_and_interactive_transactions(nodes: &Nodes) {
     let mut connection = Connection::open(nodes);
     let unique = "MULTI; SET mail:ann 1; INCR accounts; EXEC NX mail:ann";
     check(&connection.run_twice(unique), "OK; QUEUED; QUEUED; [OK, 1]");
-    check(&connection.run("BEGIN; INCR accounts; INCR begun"), "OK; 2; 1");
+    check(
+        &connection.run("BEGIN PINNED; INCR accounts; INCR begun"),
+        "OK; 2; 1",
+    );
     check(&connection.run_twice("COMMIT"), "OK");
     // The next node knows only that there was a transaction.
-    check(&connection.run("BEGIN; INCR accounts"), "OK; 3");
+    check(&connection.run("BEGIN PINNED; INCR accounts"), "OK; 3");
     check(&connection.fail_over(), "");
     check(&connection.run("INCR begun"), "(error) ABORTED …until ROLLBACK…");
     check(
@@ -726,7 +743,7 @@ fn conditions_and_interactive_transactions(nodes: &Nodes) {
     );
     check(&connection.run("MGET accounts begun"), "[2, 1]");
     check(
-        &connection.run("BEGIN; INCR begun; ROLLBACK; INCR begun"),
+        &connection.run("BEGIN PINNED; INCR begun; ROLLBACK; INCR begun"),
         "OK; 2; OK; 2",
     );
 }

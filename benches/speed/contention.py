@@ -73,7 +73,7 @@ class Teller:
 
     async def interactive(self, source: str, target: str) -> Reply:
         """Wait for each reply, as a client library does."""
-        await self.call("BEGIN")
+        await self.call("BEGIN", "PINNED")
         if isinstance(balances := await self.call(f"MGET {source} {target}"), list):
             await self.call(f"SET {source} {int(str(balances[0])) - 1}")
             await self.call(f"SET {target} {int(str(balances[1])) + 1}")

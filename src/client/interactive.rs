@@ -66,6 +66,18 @@ impl Run {
         }
     }
 
+    /// Not in a pipeline with the first command, which a server without `BEGIN` would execute.
+    async fn begin(&mut self, client: &Client) -> Result<()> {
+        match self.ask(client, &Request::read("BEGIN PINNED")).await {
+            // A node of 0.4.0, to which this is a transaction that has failed.
+            Err(Error::Invalid(why)) if why.contains("wrong number of arguments") => {
+                self.roll_back(client).await;
+                self.ask(client, &Request::read("BEGIN")).await.map(drop)
+            }
+            reply => reply.map(drop),
+        }
+    }
+
     fn note_broken(&mut self) -> Error {
         let why = "the transaction has ended: its connection broke, a call was dropped, or its closure has returned";
         self.setback.get_or_insert(Error::Unavailable(why.into())).clone()
@@ -210,9 +222,8 @@ impl Client {
             connection: Some(connection),
             ..Run::default()
         };
-        // Not in a pipeline with the first command, which a server without `BEGIN` would execute.
-        let result = match run.ask(self, &Request::read("BEGIN")).await {
-            Ok(_) => {
+        let result = match run.begin(self).await {
+            Ok(()) => {
                 let shared = Arc::new(Mutex::new(run));
                 let (client, own) = (self.clone(), Arc::clone(&shared));
                 let result = body(Interactive { client, run: own }).await;

@@ -49,6 +49,7 @@ pub struct Request {
 const USUAL_BYTES: usize = 96;
 /// Words that [`Request::encode_numbered`] adds.
 const STAMP_WORDS: usize = 5;
+const BEGIN: &[u8] = b"$5\r\nBEGIN";
 
 impl Request {
     fn new(name: &'static str, kind: Kind) -> Request {
@@ -215,10 +216,16 @@ impl Request {
     /// Checks that nodes accept the request. Otherwise they would close the connection, which others may share.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if it is too large, or an argument could not be encoded.
+    /// [`Error::Invalid`] if it is too large, an argument could not be encoded, or it is `BEGIN`.
     pub(super) fn check(&self) -> Result<()> {
         if let Some(why) = &self.args.error {
             return Err(Error::Invalid(why.to_string()));
+        }
+        // Later calls may share its connection, or get another one.
+        let start = self.args.encoded.get(..BEGIN.len());
+        if start.is_some_and(|start| start.eq_ignore_ascii_case(BEGIN)) {
+            let why = "BEGIN needs a pinned connection: use Client::interactive";
+            return Err(Error::Invalid(why.into()));
         }
         if self.args.count + STAMP_WORDS > COMMAND_ARGS_MAX {
             let why = format!("a command may have {COMMAND_ARGS_MAX} arguments at the most");

@@ -67,3 +67,17 @@ fn nothing_runs_outside_the_transaction_when_its_node_dies() {
     assert!(runs > 1);
     assert_eq!(client.mget(["first", "second"]), Ok((1, 1)));
 }
+
+#[test]
+fn begin_is_refused_on_the_connections_that_calls_share() {
+    run(async {
+        let client = Client::connect(&CLUSTER.addrs()).await.expect("connects");
+        for words in [&["begin"][..], &["BEGIN", "PINNED"]] {
+            let begun = client.command(words, false).await;
+            assert!(
+                matches!(&begun, Err(Error::Invalid(why)) if why.contains("Client::interactive")),
+                "{begun:?}"
+            );
+        }
+    });
+}

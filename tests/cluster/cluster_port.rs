@@ -293,7 +293,7 @@ fn the_ordinary_port_stays_without_cluster_mode() {
 
 #[test]
 fn begin_is_refused_because_cluster_clients_would_write_beside_it() {
-    let begun = call(&start(), 1, &["BEGIN"]);
+    let begun = call(&start(), 1, &["BEGIN", "PINNED"]);
     assert!(
         matches!(&begun, Reply::Error(why) if why.contains("Use the client port")),
         "{begun:?}"

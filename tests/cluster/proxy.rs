@@ -63,6 +63,7 @@ fn the_proxy_looks_like_one_server() {
     no_reply_names_a_node(&proxy, &nodes);
     connections_spread_and_find_each_other(&proxy, &nodes);
     requests_run_although_their_client_has_closed(&proxy);
+    begin_needs_a_pinned_connection(&proxy);
     let (mut by_path, mut reply) = (UnixStream::connect(&socket).expect("it listens"), String::new());
     by_path
         .write_all(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
@@ -395,4 +396,19 @@ fn wrong_options_are_explained() {
             "{args:?}: {ran:?}"
         );
     }
+}
+
+/// The proxy's link outlives a node, but the application's library may still reconnect to the proxy.
+fn begin_needs_a_pinned_connection(proxy: &Proxy) {
+    let mut client = proxy.client();
+    for line in ["BEGIN", "INCR pinned", "COMMIT"] {
+        let reply = call(&mut client, line);
+        assert!(
+            matches!(&reply, Reply::Error(why) if why.contains("send BEGIN PINNED")),
+            "{reply:?}"
+        );
+    }
+    assert!(call(&mut client, "BEGIN PINNED").is_ok());
+    assert_eq!(call(&mut client, "INCR pinned").number(), Some(1));
+    assert!(call(&mut client, "COMMIT").is_ok());
 }

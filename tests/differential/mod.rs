@@ -245,7 +245,7 @@ impl Round<'_, '_> {
     /// Only Quorate gets BEGIN and COMMIT. Its replies and values must be those that Redis has without a transaction.
     fn interactive(&mut self) -> Result<usize, String> {
         let count = self.rng.random_range(1..25);
-        self.pairs.only_ours("BEGIN")?;
+        self.pairs.only_ours("BEGIN PINNED")?;
         for _ in 0..count {
             let command = self.draw();
             // The others would make the transaction fail.

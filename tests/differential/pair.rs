@@ -148,7 +148,8 @@ impl<S: Speaker> Pairs<S> {
     /// Sends a command that Redis lacks to Quorate. It must succeed.
     pub fn only_ours(&mut self, command: &str) -> Result<(), String> {
         self.done.push(command.into());
-        match render(&self.pairs[0].quorate.call(&[command.into()])) {
+        let words: Vec<_> = command.split(' ').map(Into::into).collect();
+        match render(&self.pairs[0].quorate.call(&words)) {
             reply if reply == "OK" => Ok(()),
             reply => Err(format!("{}\nQuorate: {reply}", self.done.join("\n"))),
         }

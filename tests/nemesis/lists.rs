@@ -244,7 +244,7 @@ impl Lists {
     fn interactive(&self, session: &mut Session) {
         let (invoked, mut ops) = (session.world.time(), vec![self.read(session)]);
         ops.extend(self.some_ops(session));
-        let mut is_open = session.look(&[words(&["BEGIN"])]).is_some();
+        let mut is_open = session.look(&[words(&["BEGIN", "PINNED"])]).is_some();
         for op in &mut ops {
             let reply = is_open
                 .then(|| session.look(&[command(session.world, op)]))

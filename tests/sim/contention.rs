@@ -162,7 +162,7 @@ impl Link {
                 format!("MULTI; {transfer}; EXEC")
             }
             Begin => {
-                self.run(&format!("BEGIN; DECR {from}")).await;
+                self.run(&format!("BEGIN PINNED; DECR {from}")).await;
                 self.run(&format!("INCR {to}")).await;
                 return self.run("COMMIT").await == "OK";
             }

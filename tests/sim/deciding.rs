@@ -26,7 +26,7 @@ impl Worker {
         let appends = [0.0, 0.3, 0.6][self.rng.random_range(0..3)];
         let ops = [self.some_ops(0.0), self.some_ops(appends)].concat();
         let (invoked, mut replies) = (self.history.now(), Vec::new());
-        let mut is_open = self.ask(&[command(&["BEGIN"])], &mut Vec::new()).await;
+        let mut is_open = self.ask(&[command(&["BEGIN", "PINNED"])], &mut Vec::new()).await;
         for some in self.commands(&ops).chunks(self.rng.random_range(1..=3)) {
             is_open = is_open && self.ask(some, &mut replies).await;
         }

@@ -226,7 +226,7 @@ impl Application {
     /// A failover may abort the transaction. Then the counters show that nothing has run outside of it.
     async fn interact(&mut self) {
         let [first, second] = [1, 2].map(|at| format!("INCR counter:{}:{at}", self.id));
-        let before = self.main.run(&format!("BEGIN; {first}; {second}")).await;
+        let before = self.main.run(&format!("BEGIN PINNED; {first}; {second}")).await;
         let commit = self.main.run("COMMIT").await;
         if commit.starts_with("(error) ABORTED") {
             return self.main.history.count("aborts in steps");

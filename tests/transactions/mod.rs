@@ -1,7 +1,7 @@
 //! `BEGIN` … `COMMIT` and the conditions of `EXEC`, as scripts of a few clients. Each line has a client, its commands and their replies:
 //!
 //! ```text
-//! a: BEGIN; INCR $x -> OK; 11
+//! a: BEGIN PINNED; INCR $x -> OK; 11
 //! ```
 //!
 //! The clients `a`, `b` and `c` are at different nodes. `$x` and `$y` begin as 10 and 20, and `$z` is absent. Each script runs with these

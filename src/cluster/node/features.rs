@@ -143,6 +143,12 @@ impl Node {
         self.agreed_rules() >= Rules::INTERACTIVE
     }
 
+    /// Whether `BEGIN` needs the argument `PINNED`. It does once an upgrade is final.
+    #[must_use]
+    pub fn requires_pinning(&self) -> bool {
+        self.agreed_rules() >= Rules::RELEASE_0_5
+    }
+
     /// Whether pops can be lent. They can once an upgrade is final.
     #[must_use]
     pub fn knows_loans(&self) -> bool {

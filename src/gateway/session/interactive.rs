@@ -61,11 +61,13 @@ fn not_allowed(what: &str) -> Reply {
 }
 
 impl Session {
-    pub(super) fn begin(&mut self) -> Reply {
+    pub(super) fn begin(&mut self, args: &[Bytes]) -> Reply {
         let refusal = if !self.node.knows_interactive() {
             format!("ERR {NOT_FINAL}")
         } else if self.state.in_cluster_mode {
             "ERR BEGIN is not allowed at the cluster port, whose clients spread commands over several connections. Use the client port".into()
+        } else if let Err(why) = self.check_pinned(args) {
+            why.into()
         } else if self.transaction.has_watched() {
             "ERR BEGIN is not allowed after WATCH. It watches all keys that the transaction uses".into()
         } else {

@@ -37,6 +37,7 @@ mod multi;
 mod numbered;
 mod own_commands;
 mod paused;
+mod pinning;
 mod quorate;
 mod refused_state;
 mod replica;

@@ -36,7 +36,10 @@ pub(super) fn echo(_: &mut Session, call: Call<'_>) -> Reply {
 
 pub(super) async fn hello(session: &mut Session, call: Call<'_>) -> Reply {
     match call.args {
-        [word] if word.eq_ignore_ascii_case(b"cluster-id") => nodes::cluster_id(&session.node),
+        [word] if word.eq_ignore_ascii_case(b"cluster-id") => {
+            session.may_be_client_of_0_4 = true;
+            nodes::cluster_id(&session.node)
+        }
         // It matters only beyond the limit of connections, where screening has seen it.
         [word] if word.eq_ignore_ascii_case(b"operator") => Reply::ok(),
         [word, options @ ..] if word.eq_ignore_ascii_case(b"resumable") => session.offer_steps(options),
@@ -114,8 +117,8 @@ pub(super) async fn exec(session: &mut Session, call: Call<'_>) -> Reply {
     session.exec(call.args).await
 }
 
-pub(super) fn begin(session: &mut Session, _: Call<'_>) -> Reply {
-    session.begin()
+pub(super) fn begin(session: &mut Session, call: Call<'_>) -> Reply {
+    session.begin(call.args)
 }
 
 pub(super) async fn commit(session: &mut Session, _: Call<'_>) -> Reply {

@@ -63,6 +63,8 @@ pub(crate) struct Session {
     /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
     pub(super) setters: Option<Box<Setters>>,
     pub(super) is_framed: bool,
+    /// Whether its greeting is that of the Rust client or a package of 0.4.0; see `pinning.rs`.
+    pub(super) may_be_client_of_0_4: bool,
     /// Only if the connection is beyond the limit.
     pub(super) place: Option<Box<Place>>,
 }
@@ -98,6 +100,7 @@ impl Session {
             blocked: None,
             setters: None,
             is_framed: false,
+            may_be_client_of_0_4: false,
             place: None,
         }
     }

@@ -199,10 +199,10 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
         arity: 1, flags: [NoScript, Loading, Stale, AllowBusy], acl: [Fast, Transaction], keys: &[],
         effect: Ordinary, cut_off: AnswersWithoutUsers, listed: Since("2.2.0"), tags: &[], docs: AS_REDIS,
     }
-    "begin" "Starts a transaction whose commands are answered at once, and see its own writes." {
+    "begin" "BEGIN PINNED starts a transaction whose commands are answered at once, and see its own writes." {
         handler: now(begin),
         group: "transactions", in_multi: Aborts, in_scripts: Forbidden, monitored: true, subcommands: NoSubcommands,
-        arity: 1, flags: [NoScript, Loading, Stale, NoMulti], acl: [Fast, Transaction], keys: &[],
+        arity: -1, flags: [NoScript, Loading, Stale, NoMulti], acl: [Fast, Transaction], keys: &[],
         effect: Ordinary, cut_off: Refuses, listed: Since("quorate-0.4.0"), tags: &[Unlimited], docs: "complexity O(1)",
     }
     "commit" "Commits the transaction that BEGIN has started, unless what it has read has changed." {

@@ -43,6 +43,7 @@ impl Session {
         if let Some(address) = proxy {
             self.client.note_proxy(text(address));
         }
+        self.may_be_client_of_0_4 = proxy.is_none();
         self.setters = Some(Box::default());
         Reply::Simple(format!("{:032x}", self.node.cluster_id()).into())
     }

@@ -144,6 +144,7 @@ impl Session {
                     return self.replies.out.end(&mut steps.stream).await;
                 }
                 ([name, bytes], true) if name == "STEP" || name == "PART" || name == "ABANDON" => {
+                    self.may_be_client_of_0_4 &= !(bytes.is_empty() && name == "PART");
                     self.take_bytes(&mut steps, bytes)
                 }
                 _ => Err(Ending::Fail(MALFORMED.into())),
