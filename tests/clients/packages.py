@@ -22,7 +22,7 @@ import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from support import giving_up, loading, loading_together, loading_with_tags, transactions
+from support import conditions, giving_up, loading, loading_together, loading_with_tags, plain_clients, transactions
 from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
@@ -48,6 +48,7 @@ class App:
         self.name, self.program, self.cluster, self.foreign, self.heir = name, program, cluster, foreign, heir
         self.driver = self.net = None
         self.networks, self.db = [], 0
+        self.overrides = {}  # of each config
 
     def network(self, cluster, tls=False):
         self.networks.append(Network(cluster, tls))
@@ -58,7 +59,7 @@ class App:
         config = {"nodes": self.net.addresses, "password": self.cluster.password}
         if all_options:
             config |= {"user": "shop", "password": "of the shop", "db": 3, "ca": self.cluster.authority, "resp3": True}
-        config = {name: value for name, value in (config | options).items() if value is not None}
+        config = {name: value for name, value in (config | options | self.overrides).items() if value is not None}
         self.db = config.get("db", 0)
         if self.driver:
             equal(self.driver.ask("open", config=config), "OK")
@@ -440,6 +441,8 @@ def cases_of(library, only):
     loads = [*loading.CASES[library], *loading_with_tags.CASES, *loading_together.CASES] if library in loading.CASES else []
     cases = CASES | {f"get_or_load_{case.__name__}": case for case in loads}
     cases |= {f"run_transaction_{case.__name__}": case for case in transactions.CASES[library]}
+    cases |= {f"run_transaction_of_plain_client_{case.__name__}": case for case in plain_clients.cases_of(library)}
+    cases |= {f"conditions_{case.__name__}": case for case in conditions.CASES[library]}
     left_out = [a_url_names_several_nodes, *giving_up.OF_LIBRARIES] if library == "proxy" else []
     return [(name, case) for name, case in cases.items() if only in f"{library}: {name}" and case not in left_out]
 

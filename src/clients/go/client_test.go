@@ -50,7 +50,7 @@ func serve(link net.Conn, id string, answer func(step string) string, settle fun
 			return
 		case words[0] == "HELLO":
 			fmt.Fprintf(link, "+%s\r\n", id)
-		case words[0] == "RESUME":
+		case words[0] == "RESUME", words[0] == "PART" && words[1] == "":
 		case words[0] == "ABANDON":
 			settle()
 			fmt.Fprint(link, frame("END", "", ""))

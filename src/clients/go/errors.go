@@ -19,14 +19,19 @@ var (
 
 // UnknownOutcomeError means that writes were sent, and may or may not have run.
 type UnknownOutcomeError struct {
-	// ID is the argument for TXN STATUS, which tells whether the writes were committed.
+	// ID is the argument for TXN STATUS, which tells whether the writes were committed. It is empty if a plain client of go-redis has lost
+	// its connection during the COMMIT of RunTransaction.
 	ID string
 	// Cause is the last failure. There is no Unwrap, since libraries retry whatever wraps a network error.
 	Cause error
 }
 
 func (e *UnknownOutcomeError) Error() string {
-	return fmt.Sprintf("quorate: the outcome is unknown (%v); ask TXN STATUS %s before you repeat a write", e.Cause, e.ID)
+	advice := "ask TXN STATUS " + e.ID
+	if e.ID == "" {
+		advice = "look at the keys"
+	}
+	return fmt.Sprintf("quorate: the outcome is unknown (%v); %s before you repeat a write", e.Cause, advice)
 }
 
 // Is matches the error of a context that ended the call.

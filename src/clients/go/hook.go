@@ -2,6 +2,7 @@ package quorate
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"github.com/redis/go-redis/v9"
@@ -30,7 +31,7 @@ type taggedContext struct {
 func (c taggedContext) Deadline() (time.Time, bool) { return c.deadline, true }
 
 // hook tags contexts, limits a read's wait for the pool, and skips pooled connections that have ended, which go-redis can detect only
-// on real sockets.
+// on real sockets. It also gives EXEC its conditions.
 type hook struct {
 	cluster     *cluster
 	pooled      int
@@ -46,8 +47,14 @@ func (h hook) ProcessHook(next redis.ProcessHook) redis.ProcessHook {
 }
 
 func (h hook) ProcessPipelineHook(next redis.ProcessPipelineHook) redis.ProcessPipelineHook {
-	return func(ctx context.Context, cmds []redis.Cmder) error {
+	send := func(ctx context.Context, cmds []redis.Cmder) error {
 		return h.run(ctx, func(ctx context.Context) error { return next(ctx, cmds) }, cmds...)
+	}
+	return func(ctx context.Context, cmds []redis.Cmder) error {
+		if slices.ContainsFunc(cmds, isRequirement) {
+			return sendWithConditions(ctx, send, cmds)
+		}
+		return send(ctx, cmds)
 	}
 }
 

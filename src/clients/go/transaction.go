@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
+	"net"
+	"regexp"
 	"strings"
 	"sync"
 	"time"
@@ -19,6 +22,9 @@ const (
 	conflictPause         = 20 * time.Millisecond
 	pauseStep, longPause  = 10 * time.Millisecond, 200 * time.Millisecond
 )
+
+// unknownReply comes from a node or the proxy, to a plain client.
+var unknownReply = regexp.MustCompile(`^UNKNOWN ([0-9a-f]{32}-\d+) (.*)`)
 
 // ErrTransactionEnded is the error of a command that is given to a Tx after its function has returned.
 var ErrTransactionEnded = errors.New("quorate: the transaction has ended; use its Tx only until the function returns")
@@ -38,7 +44,7 @@ func WithTries(limit int) TransactionOption {
 	return func(t *tries) { t.limit = limit }
 }
 
-// RunTransaction calls work between BEGIN and COMMIT, and returns its result. The client must come from NewClient.
+// RunTransaction calls work between BEGIN and COMMIT, and returns its result. The client comes from NewClient, or is a plain one.
 //
 // An error, a panic or the end of ctx rolls the transaction back. After a conflict, a failover or a connection that was lost before
 // COMMIT, work is called again. After an *UnknownOutcomeError, the transaction may have been committed.
@@ -53,6 +59,7 @@ func RunTransaction[T any](
 	if t.limit < 1 {
 		return none, fmt.Errorf("quorate: the number of tries is %d; give WithTries at least 1", t.limit)
 	}
+	client = withoutRetries(client)
 	for again := true; ; {
 		// Without keys, Watch only lends a connection. That is never replaced, and has no client-side cache.
 		err := client.Watch(ctx, func(tx *redis.Tx) (err error) {
@@ -74,6 +81,18 @@ func RunTransaction[T any](
 			return none, err
 		}
 	}
+}
+
+// withoutRetries returns a client of the same pool that sends each command once. go-redis would repeat COMMIT or a whole pipeline after
+// some replies, such as TRYAGAIN.
+func withoutRetries(client *redis.Client) *redis.Client {
+	options := client.Options()
+	if options.MaxRetries <= 0 {
+		return client
+	}
+	own := client.WithTimeout(options.ReadTimeout) // has a copy of the options
+	own.Options().MaxRetries, own.Options().WriteTimeout = 0, options.WriteTimeout
+	return own
 }
 
 // A setback is why another try may succeed.
@@ -124,14 +143,14 @@ type ownKey struct{}
 func (p *pin) try(ctx context.Context, work func() error) error {
 	p.setback = noSetback
 	own := context.WithValue(ctx, ownKey{}, p)
-	err := p.tx.Do(own, "BEGIN").Err()
+	err := p.begin(own)
 	if p.process == nil {
 		p.tx.AddHook(p) // only now, since the commands of a login pass the hooks, too
 	}
 	p.open = err == nil || isReply(err)
 	defer p.rollBack(ctx)
-	if errors.Is(err, errNoNode) {
-		return err // another connection would only wait for another deadline
+	if op, ok := errors.AsType[*net.OpError](err); errors.Is(err, errNoNode) || ok && op.Op == "dial" {
+		return err // another connection would only wait as long again
 	}
 	if err != nil {
 		return p.observe(err)
@@ -148,10 +167,44 @@ func (p *pin) try(ctx context.Context, work func() error) error {
 		return err
 	}
 	if err = p.tx.Do(own, "COMMIT").Err(); err != nil && !isReply(err) {
-		return err
+		return commitFailure(err)
 	}
 	p.open = false
 	return p.observe(err)
+}
+
+func (p *pin) begin(own context.Context) error {
+	err := p.tx.Do(own, "BEGIN", "PINNED").Err()
+	// A node of 0.4.0, to which the transaction has now failed.
+	if isReply(err) && strings.Contains(err.Error(), "wrong number of arguments") {
+		if err = p.tx.Do(own, "ROLLBACK").Err(); err == nil {
+			err = p.tx.Do(own, "BEGIN").Err()
+		}
+	}
+	return err
+}
+
+// commitFailure returns the error for a COMMIT without a definite reply. Only a resumable connection knows whether it has run.
+func commitFailure(err error) error {
+	if _, ok := errors.AsType[*UnknownOutcomeError](err); ok || hasEnded(err) || errors.Is(err, errReplaced) {
+		return err
+	}
+	if reply := unknownReply.FindStringSubmatch(err.Error()); reply != nil {
+		return &UnknownOutcomeError{ID: reply[1], Cause: errors.New(reply[2])}
+	}
+	return &UnknownOutcomeError{Cause: err}
+}
+
+// hasEnded tells whether a resumable connection has ended, and its request has not run.
+func hasEnded(err error) bool {
+	_, unsent := errors.AsType[unsentError](err)
+	return unsent || errors.Is(err, errEnded) || errors.Is(err, errNoNode) || errors.Is(err, errFailed)
+}
+
+// isBroken tells whether a plain connection was closed, or the proxy has given it up. A timeout doesn't count.
+func isBroken(err error) bool {
+	op, ok := errors.AsType[*net.OpError](err)
+	return ok && !op.Timeout() || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || unknownReply.MatchString(err.Error())
 }
 
 func (p *pin) run(work func() error) error {
@@ -182,9 +235,10 @@ func (p *pin) release(ctx context.Context) {
 	}
 }
 
+// isReply tells whether err is a reply after which the state of the transaction is known.
 func isReply(err error) bool {
 	_, ok := errors.AsType[redis.Error](err)
-	return ok
+	return ok && !unknownReply.MatchString(err.Error())
 }
 
 // observe notes what an error means for the try, since the function may hide it. It returns the error to report.
@@ -192,7 +246,7 @@ func (p *pin) observe(err error) error {
 	if err == nil {
 		return nil
 	}
-	if reply, ok := errors.AsType[redis.Error](err); ok {
+	if reply, ok := errors.AsType[redis.Error](err); ok && isReply(err) {
 		switch code, _, _ := strings.Cut(reply.Error(), " "); code {
 		case "CONFLICT":
 			p.setback = max(p.setback, conflict)
@@ -201,12 +255,12 @@ func (p *pin) observe(err error) error {
 		}
 		return err
 	}
-	_, lost := errors.AsType[unsentError](err)
+	lost := hasEnded(err) || isBroken(err)
 	if unknown, ok := errors.AsType[*UnknownOutcomeError](err); ok {
 		err = unknown.Cause
 		lost = !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded)
 	}
-	if lost || errors.Is(err, errEnded) || errors.Is(err, errNoNode) || errors.Is(err, errFailed) {
+	if lost {
 		p.setback = outage
 	}
 	p.broken = fmt.Errorf("quorate: the transaction has failed, and nothing was committed: %w", err)
@@ -254,7 +308,7 @@ func (p *pin) guard(send func() error, cmds ...redis.Cmder) error {
 	}
 	err := p.observe(send())
 	for _, cmd := range cmds { // a pipeline returns only its first error
-		if isReply(cmd.Err()) {
+		if _, ok := errors.AsType[redis.Error](cmd.Err()); ok {
 			_ = p.observe(cmd.Err())
 		}
 	}

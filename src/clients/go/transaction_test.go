@@ -68,3 +68,13 @@ func TestOnlySomeRefusalsAreRetried(t *testing.T) {
 		}
 	}
 }
+
+func TestConditionsOutsideATransactionSendNothing(t *testing.T) {
+	client, heard := scripted(t, nil)
+	pipe := client.Pipeline()
+	set := pipe.Set(t.Context(), "a", 1, 0)
+	quorate.Require(t.Context(), pipe, quorate.Absent("a"))
+	if _, err := pipe.Exec(t.Context()); err == nil || set.Err() != err || heard() != "" {
+		t.Fatalf("commands %q, error %v", heard(), err)
+	}
+}

@@ -45,6 +45,7 @@ func appendBulk(to, arg []byte) []byte {
 // appendResume appends all that precedes the last piece of a step at a new node, and returns that piece, too.
 func appendResume(to []byte, session string, number uint64, state, sent []byte) (message, last []byte) {
 	to = appendMessage(to, "RESUME", []byte(session), strconv.AppendUint(nil, number, 10), state)
+	to = appendMessage(to, "PART", nil) // makes the node refuse a bare BEGIN
 	for ; len(sent) > piece; sent = sent[piece:] {
 		to = appendMessage(to, "PART", sent[:piece])
 	}

@@ -1,8 +1,8 @@
 """Builds the packages of src/clients, and talks to their drivers: small applications whose sources are in tests/clients/drivers.
 
 `driver CONFIG` takes JSON with `nodes`, and optionally `user`, `password`, `db`, `ca` (use TLS), `resp3`, `deadline_ms`, `timeout_ms` (the
-library's own timeouts), `url` (in place of `nodes`, `user`, `password` and `db`), where the library has them `cache` (a client-side one) and `prefix` (of keys), and for benchmarks
-`plain` (the library alone, at the first node) or `sentinel` (the library alone, and the nodes are Sentinels).
+library's own timeouts), `url` (in place of `nodes`, `user`, `password` and `db`), where the library has them `cache` (a client-side one) and `prefix` (of keys),
+`plain` (the library alone, at the first node), and for benchmarks `sentinel` (the library alone, and the nodes are Sentinels).
 
 It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error": TEXT}; an unknown outcome adds "id".
 
@@ -10,6 +10,9 @@ It answers each line {"op": OP, FIELD…} with a line {"ok": VALUE} or {"error":
     call args                any command
     pipeline|multi commands  a list of replies, in which an error is {"error": TEXT}
     watch key                adds 1 by WATCH, GET, MULTI, SET and EXEC, again after a conflict; the new number
+    conditional commands conditions key args
+                             as `multi`, by the package's way to give conditions, such as ["NX", KEY]; null if one doesn't hold. Unless they
+                             are empty, it watches `key` first, and then sends the command `args`
     script source keys args [multi]
                              by the library's helper for scripts; only ioredis has `multi`, which sends it between MULTI and EXEC
     begin args               sends a command in the background, on a connection of its own

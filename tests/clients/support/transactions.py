@@ -205,6 +205,17 @@ def a_connection_lost_during_commit_is_an_unknown_outcome(app):
         is_clean(app)
 
 
+def a_bare_begin_is_refused(app):
+    """The calls behind it might get another connection."""
+    key = begin(app)
+    replies = app.driver.ask("pipeline", commands=[["BEGIN"], ["INCR", key], ["COMMIT"]])
+    equal(len(replies), 3)
+    for reply in replies:
+        fails_with(reply, "BEGIN needs a pinned connection")
+    equal(app.direct("GET", key), None)
+    is_clean(app)
+
+
 def a_wrong_password_is_reported(app):
     app.open(password="wrong")
     reply = app.driver.ask("transaction", commands=[], workers=1, rounds=1, tries=100, swallow=False, pipelined=False, fail="")
@@ -258,17 +269,21 @@ def run_transaction_survives_a_killed_node(apps):
             assert calls(app, key) > 1, "the function was not called again"
 
 
-SHARED = [
-    sees_its_writes_and_hides_them,
+OF_ANY_CLIENT = [
     an_exception_rolls_back,
     the_client_ends_with_the_function,
     the_function_cannot_end_the_transaction,
     other_errors_are_not_retried,
-    conflicts_are_retried_on_the_same_connection,
     an_exception_after_a_hidden_conflict_is_retried,
     tries_are_bounded,
     concurrent_transfers_keep_the_sum,
     scripts_are_part_of_it,
+    a_bare_begin_is_refused,
+]
+SHARED = [
+    *OF_ANY_CLIENT,
+    sees_its_writes_and_hides_them,
+    conflicts_are_retried_on_the_same_connection,
     a_cut_anywhere_commits_once,
     a_connection_lost_before_commit_is_replaced,
     a_closed_connection_is_not_opened_again_inside,
@@ -278,7 +293,7 @@ SHARED = [
 CASES = {
     "redis-py": [*SHARED, the_local_cache_is_not_used],
     "redis-py asyncio": SHARED,
-    "proxy": [],
+    "proxy": [case for case in SHARED if case not in (a_closed_connection_is_not_opened_again_inside, a_wrong_password_is_reported)],
     "ioredis": [*SHARED, the_prefix_of_keys_applies, javascript_reuses_and_frees_its_connections],
     "go-redis": [*SHARED, the_local_cache_is_not_used],
     "Jedis": [*SHARED, the_local_cache_is_not_used, the_prefix_of_keys_applies, a_jedis_pool_lends_the_connection],

@@ -1,6 +1,7 @@
 // The commands of ioredis, emitted in a SQL transaction for `quorate relay`.
 import { type ChainableCommander, Command, Redis, type RedisCommander } from "ioredis";
 import { check } from "./emittable";
+import { NotEmittableError } from "./errors";
 
 const DATABASES = 16384;
 /** One statement, so that a pipeline is atomic even outside a transaction. Its parameter is text, which all drivers bind alike. */
@@ -85,8 +86,11 @@ class Pipeline extends Writer {
     return this;
   }
 
-  async exec(): Promise<[null, undefined][]> {
+  async exec(...args: unknown[]): Promise<[null, undefined][]> {
     const commands = this.#commands.splice(0);
+    if (args.some((arg) => arg != null && typeof arg !== "function")) {
+      throw new NotEmittableError("an emitter's exec() takes no conditions, since it runs after the SQL commit: check them in a script");
+    }
     if (commands.length > 0) await this.#emit(commands);
     return commands.map(() => [null, undefined]);
   }

@@ -1,7 +1,11 @@
 /** Frameworks recognize their own `disconnect()` by this text of ioredis. */
 export const CLOSED = "Connection is closed.";
 
-/** The command may or may not have run. `TXN STATUS` with `id` tells whether its connection's last step has committed. */
+/**
+ * The command may or may not have run. `TXN STATUS` with `id` tells whether its connection's last step has committed.
+ *
+ * `id` is empty if a plain client of ioredis has lost its connection during the COMMIT of `runTransaction`.
+ */
 export class UnknownOutcomeError extends Error {
   override readonly name = "UnknownOutcomeError";
 
@@ -9,7 +13,8 @@ export class UnknownOutcomeError extends Error {
     readonly id: string,
     reason?: string,
   ) {
-    super(reason ? `the outcome is unknown; ask TXN STATUS ${id} before you repeat a write. Last failure: ${reason}` : CLOSED);
+    const advice = id ? `ask TXN STATUS ${id}` : "look at the keys";
+    super(reason ? `the outcome is unknown; ${advice} before you repeat a write. Last failure: ${reason}` : CLOSED);
   }
 }
 

@@ -2,6 +2,7 @@ import * as net from "node:net";
 import * as tls from "node:tls";
 import { AbstractConnector, type Command, Redis, type RedisOptions } from "ioredis";
 import { Cluster, split } from "./cluster";
+import { addConditions } from "./conditions";
 import { CLOSED, UnknownOutcomeError } from "./errors";
 import type { Route } from "./link";
 import { Queues } from "./queues";
@@ -9,8 +10,10 @@ import { ResumableSocket } from "./socket";
 import { ReadTimeouts } from "./timeouts";
 import { type TransactionOptions, transact } from "./transaction";
 import { parseUrl } from "./url";
+import { Watches } from "./watches";
 
 export { addJob, type BullQueue } from "./bullmq";
+export { execIf } from "./conditions";
 export { Emitter, type EmitterOptions, type SqlClient } from "./emitter";
 export { NotEmittableError } from "./errors";
 export { getOrLoad, getOrLoadBuffer, type Loader, type LoadOptions } from "./load";
@@ -97,6 +100,8 @@ class Connector extends AbstractConnector {
 export class Quorate extends Redis {
   /** @internal Not #private, which would fail behind a Proxy. */
   private readonly readTimeouts?: ReadTimeouts;
+  /** @internal Not there yet while the constructor of ioredis runs. */
+  private readonly watches?: Watches = new Watches();
 
   /** @param target The nodes, each as "host:port", or a URL such as "redis://user:password@h1:7001,h2:7002/3". */
   constructor(target: string | readonly string[], settings: QuorateOptions = {}) {
@@ -116,6 +121,7 @@ export class Quorate extends Redis {
   /** @internal */
   override sendCommand(command: Command, pipeline?: Parameters<Redis["sendCommand"]>[1]): unknown {
     this.readTimeouts?.watch(command, pipeline);
+    this.watches?.note(command, this.stream);
     const result = super.sendCommand(command, pipeline);
     if (command.name === "quit") socketOf(this)?.expectClose(this.options.disconnectTimeout ?? 0);
     return result;
@@ -130,8 +136,12 @@ export class Quorate extends Redis {
   }
 }
 
+addConditions(Quorate);
+
 /**
  * Calls `work` with a client whose commands form one transaction, commits that, and resolves to the result of `work`.
+ *
+ * `client` is a `Quorate` or a plain `Redis` of ioredis.
  *
  * An exception rolls the transaction back. After a conflict, a failover or a connection that was lost before COMMIT, `work` is called
  * again. After an `UnknownOutcomeError`, the transaction may have been committed.
@@ -141,8 +151,5 @@ export async function runTransaction<T>(
   work: (tx: Redis) => T | PromiseLike<T>,
   options: TransactionOptions = {},
 ): Promise<T> {
-  if (bindings.get(client.options)?.client !== client) {
-    throw new TypeError("runTransaction needs a Quorate client, and transactions can't be nested");
-  }
-  return transact(client, work, options);
+  return transact(client, bindings.has(client.options), work, options);
 }

@@ -83,6 +83,7 @@ export class Link {
   resume({ session, number, state, sent }: Step, last: "STEP" | "ABANDON"): void {
     this.#tcp?.cork();
     this.#tcp?.write(message(["RESUME", session, String(number)], state));
+    this.send("PART", Buffer.alloc(0)); // makes the node refuse a bare BEGIN
     let rest = sent;
     for (; rest.length > PIECE_BYTES; rest = rest.subarray(PIECE_BYTES)) this.send("PART", rest.subarray(0, PIECE_BYTES));
     this.send(last, rest);

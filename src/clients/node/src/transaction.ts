@@ -11,6 +11,11 @@ const PAUSE_STEP_MS = 10;
 const PAUSE_MS_MAX = 200;
 const IDLE_MS = 10_000;
 const REFUSED = new Set(["COMMIT", "ROLLBACK", "RESET"]);
+/** From a node of 0.4.0, to which the transaction has then failed. */
+const NO_PINNED = "wrong number of arguments";
+/** From a node or the proxy, to a plain client. */
+const UNKNOWN = /^UNKNOWN ([0-9a-f]{32}-\d+) (.*)/;
+const TIMED_OUT = "Command timed out";
 
 /** Such a client never connects a second time, so a command can't get to a connection without the BEGIN. */
 const ONE_CONNECTION = {
@@ -20,7 +25,6 @@ const ONE_CONNECTION = {
   autoResendUnfulfilledCommands: false,
   enableAutoPipelining: false,
   enableOfflineQueue: true,
-  commandTimeout: undefined, // its reads are part of a write
 } as const;
 
 export interface TransactionOptions {
@@ -29,7 +33,13 @@ export interface TransactionOptions {
 }
 
 function isReply(error: unknown): boolean {
-  return error instanceof Error && error.name === "ReplyError";
+  return error instanceof Error && error.name === "ReplyError" && !UNKNOWN.test(error.message);
+}
+
+/** Only a resumable connection knows whether a request has run when it fails. */
+function unknownOutcome(error: Error): Error {
+  const [, id = "", reason = error.message] = UNKNOWN.exec(error.message) ?? [];
+  return new UnknownOutcomeError(id, reason);
 }
 
 function databaseOf(client: Redis): number {
@@ -39,10 +49,12 @@ function databaseOf(client: Redis): number {
 /** The connections of one client for transactions. Idle ones don't keep the process alive, and close after a while or with the client. */
 class Pool {
   readonly #client: Redis;
+  readonly #isResumable: boolean;
   readonly #idle: { connection: Redis; timer: NodeJS.Timeout }[] = [];
 
-  constructor(client: Redis) {
+  constructor(client: Redis, isResumable: boolean) {
     this.#client = client;
+    this.#isResumable = isResumable;
     client.on("end", () => {
       for (const { connection, timer } of this.#idle.splice(0)) {
         clearTimeout(timer);
@@ -63,7 +75,8 @@ class Pool {
       }
       connection.disconnect();
     }
-    const connection = this.#client.duplicate({ ...ONE_CONNECTION, db });
+    // Its reads are part of a write, which only the deadline of a resumable connection ends.
+    const connection = this.#client.duplicate({ ...ONE_CONNECTION, db, ...(this.#isResumable && { commandTimeout: undefined }) });
     let failure: Error | undefined;
     connection.on("error", (error) => {
       failure ??= error;
@@ -91,6 +104,9 @@ class Pool {
   }
 }
 
+/** The clients that functions have got. */
+const handles = new WeakSet<Redis>();
+
 /** One try. */
 class Attempt {
   /** The server may have the transaction. */
@@ -98,16 +114,28 @@ class Attempt {
   /** Why another try may succeed. */
   setback?: string;
   readonly #connection: Redis;
+  readonly #isResumable: boolean;
   #isRunning = false;
   /** Why the connection must be closed. */
   #broken?: Error;
 
-  constructor(connection: Redis) {
+  constructor(connection: Redis, isResumable: boolean) {
     this.#connection = connection;
+    this.#isResumable = isResumable;
+  }
+
+  async #begin(): Promise<void> {
+    try {
+      await this.#connection.call("BEGIN", "PINNED");
+    } catch (error) {
+      if (!isReply(error) || !(error as Error).message.includes(NO_PINNED)) throw error;
+      await this.#connection.call("ROLLBACK");
+      await this.#connection.call("BEGIN");
+    }
   }
 
   async run<T>(client: Redis, work: (tx: Redis) => T | PromiseLike<T>): Promise<T> {
-    await this.#connection.call("BEGIN").catch((error) => Promise.reject(this.#observe(error)));
+    await this.#begin().catch((error) => Promise.reject(this.#observe(error)));
     this.#isRunning = true;
     let result: T;
     try {
@@ -123,8 +151,9 @@ class Attempt {
       // Only the reply to COMMIT allows another try.
       this.setback = undefined;
       this.isOpen = !isReply(error);
-      this.#broken = this.isOpen ? (error as Error) : undefined;
-      throw this.isOpen ? error : this.#observe(error as Error);
+      if (!this.isOpen) throw this.#observe(error as Error);
+      this.#broken = this.#isResumable ? (error as Error) : unknownOutcome(error as Error);
+      throw this.#broken;
     }
     this.isOpen = false;
     return result;
@@ -146,9 +175,9 @@ class Attempt {
       return error;
     }
     if (!this.#broken) {
-      const reason = error instanceof UnknownOutcomeError ? "no node has answered" : error.message;
+      const reason = error instanceof UnknownOutcomeError || UNKNOWN.test(error.message) ? "no node has answered" : error.message;
       this.#broken = new Error(`the transaction has lost its connection, and nothing was committed: ${reason}`);
-      this.setback = "lost";
+      if (error.message !== TIMED_OUT) this.setback = "lost";
     }
     return this.#broken;
   }
@@ -165,6 +194,7 @@ class Attempt {
     handle.connect = handle.disconnect = () => {
       throw new Error("runTransaction opens and closes the connection of a transaction");
     };
+    handles.add(handle);
     return handle;
   }
 
@@ -193,16 +223,23 @@ async function pause(number: number, setback: string): Promise<void> {
 
 const pools = new WeakMap<Redis, Pool>();
 
-export async function transact<T>(client: Redis, work: (tx: Redis) => T | PromiseLike<T>, options: TransactionOptions): Promise<T> {
+export async function transact<T>(
+  client: Redis,
+  isResumable: boolean,
+  work: (tx: Redis) => T | PromiseLike<T>,
+  options: TransactionOptions,
+): Promise<T> {
   const { tries = TRIES } = options;
+  if (handles.has(client)) throw new TypeError("transactions can't be nested: go on with the client that the function has got");
+  if (client.isCluster) throw new TypeError("runTransaction needs a client of one address or of Sentinel: the cluster port has no BEGIN");
   if (!Number.isInteger(tries) || tries < 1) throw new RangeError(`tries is ${tries}: give a whole number, at least 1`);
-  const pool = pools.get(client) ?? new Pool(client);
+  const pool = pools.get(client) ?? new Pool(client, isResumable);
   pools.set(client, pool);
   let connection: Redis | undefined;
   try {
     for (let number = 1; ; number++) {
       connection ??= await pool.take();
-      const attempt = new Attempt(connection);
+      const attempt = new Attempt(connection, isResumable);
       try {
         return await attempt.run(client, work);
       } catch (error) {

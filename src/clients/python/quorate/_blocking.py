@@ -12,6 +12,7 @@ from redis.retry import Retry
 from ._abandon import Route
 from ._call import CALL, Call
 from ._cluster import DEADLINE_SECONDS, Cluster, split
+from ._conditions import Pipeline
 from ._errors import EndedError
 from ._options import fixed_options, patience, read_timeout, refuse_unwatch
 from ._pool import adapt, call_of_stand_in, no_slot, note_loan, seconds_for_slot
@@ -205,3 +206,7 @@ class Redis(redis.Redis):
         """Also takes `redis://h1:7001,h2:7002/0` and `redis://h1:7001/0?node=h2:7002`, and `deadline` in the query or as an option."""
         url, options = for_redis_py(url, options)
         return cast(Redis, super().from_url(url, **options))
+
+    def pipeline(self, transaction: bool = True, shard_hint: Any = None) -> Pipeline:
+        """As in redis-py. Its `require` adds conditions to the transaction."""
+        return Pipeline(self.connection_pool, self.response_callbacks, transaction, shard_hint)

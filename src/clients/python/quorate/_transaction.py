@@ -1,13 +1,14 @@
 """Runs a function between BEGIN and COMMIT.
 
-The function gets a client of redis-py whose pool has one connection. That writes to the resumable socket which got the BEGIN, so none of
-the places where redis-py reconnects or retries can move a command out of the transaction.
+The function gets a client of redis-py whose pool has one connection. That writes to the very socket which got the BEGIN, resumable or
+plain, so none of the places where redis-py reconnects or retries can move a command out of the transaction.
 """
 
 import asyncio
 import contextlib
 import itertools
 import random
+import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
@@ -17,6 +18,8 @@ import redis.asyncio
 from redis.exceptions import ClusterDownError, TryAgainError
 
 from ._errors import UnknownOutcomeError
+from ._socket import Socket
+from ._stream import Stream
 
 T = TypeVar("T")
 
@@ -25,6 +28,8 @@ CONFLICTS_WITHOUT_PAUSE = 10  # the server gives turns to a connection that lose
 CONFLICT_PAUSE_SECONDS = 0.02
 PAUSE_STEP_SECONDS, PAUSE_SECONDS_MAX = 0.01, 0.2
 REFUSED = {"COMMIT", "ROLLBACK", "RESET", "WATCH"}
+NO_PINNED = "wrong number of arguments"  # from a node of 0.4.0, to which the transaction has then failed
+UNKNOWN = re.compile(r"UNKNOWN ([0-9a-f]{32}-\d+) (.*)")  # from a node or the proxy, to a plain client
 BORROWER = ("BEGIN",) if redis.VERSION[:2] < (5, 3) else ()  # `get_connection` needs a command's name at first, and warns of one later
 
 
@@ -59,6 +64,7 @@ class _Attempt:
     """One try. To the function's client, it is the connection."""
 
     retry = _NoRetry()
+    is_resumable: bool
 
     def __init__(self, pooled: Any) -> None:
         self.real = getattr(pooled, "_conn", pooled)  # without the client-side cache, whose hits the transaction would not see
@@ -98,6 +104,8 @@ class _Attempt:
         try:
             yield
         except redis.ResponseError as error:
+            if unknown := UNKNOWN.match(str(error)):
+                self.lose(UnknownOutcomeError(unknown[1], unknown[2]))
             code = str(error).partition(" ")[0]
             if code in ("CONFLICT", "ABORTED", "TRYAGAIN", "CLUSTERDOWN") or isinstance(error, TryAgainError | ClusterDownError):
                 self.setback = self.setback or code
@@ -105,12 +113,19 @@ class _Attempt:
         except BaseException as error:
             if self.broken:
                 raise
-            reason = error.args[1] if isinstance(error, UnknownOutcomeError) else str(error) or type(error).__name__
-            self.broken = f"the transaction has failed, and nothing was committed: {reason}"
-            if self.is_committing or not isinstance(error, redis.ConnectionError | UnknownOutcomeError):
-                raise
-            self.setback = "lost"
-            raise redis.ConnectionError(self.broken) from None
+            self.lose(error)
+
+    def lose(self, error: BaseException) -> NoReturn:
+        """Gives up the connection, and raises the error to report."""
+        reason = error.args[1] if isinstance(error, UnknownOutcomeError) else str(error) or type(error).__name__
+        self.broken = f"the transaction has failed, and nothing was committed: {reason}"
+        # Only a resumable connection knows whether a request has run when it fails.
+        if self.is_committing and not self.is_resumable and isinstance(error, redis.ConnectionError | redis.TimeoutError):
+            raise UnknownOutcomeError("", reason) from error
+        if self.is_committing or not isinstance(error, redis.ConnectionError | UnknownOutcomeError):
+            raise error
+        self.setback = "lost"
+        raise redis.ConnectionError(self.broken) from None
 
     @contextlib.contextmanager
     def committing(self) -> Iterator[None]:
@@ -132,10 +147,10 @@ class _Attempt:
 
 
 def _check(client: Any, tries: int) -> None:
+    if not hasattr(client, "connection_pool"):
+        raise TypeError("run_transaction needs a client of one address or of Sentinel: the cluster port has no BEGIN")
     if isinstance(client.connection_pool, _Pool):
         raise TypeError("transactions can't be nested: go on with the client that the function has got")
-    if "cluster" not in client.connection_pool.connection_kwargs:
-        raise TypeError("run_transaction needs a quorate.Redis or a quorate.asyncio.Redis")
     if isinstance(tries, bool) or not isinstance(tries, int) or tries < 1:
         raise ValueError(f"tries is {tries!r}: give a whole number, at least 1")
 
@@ -151,6 +166,7 @@ class _BlockingAttempt(_Attempt):
     def __init__(self, pooled: Any) -> None:
         super().__init__(pooled)
         self.socket = self.real._sock
+        self.is_resumable = isinstance(self.socket, Socket)
         self.lock = threading.Lock()  # held from a request to its last reply
 
     def send_command(self, *words: Any, **_: object) -> None:
@@ -160,7 +176,12 @@ class _BlockingAttempt(_Attempt):
         with self.observing():
             if self.socket is None:
                 raise redis.ConnectionError("the client was closed")
-            self.socket.sendall(b"".join(chunks))
+            try:
+                self.socket.sendall(b"".join(chunks))
+            except TimeoutError as error:
+                raise redis.TimeoutError("Timeout writing to socket") from error
+            except OSError as error:
+                raise redis.ConnectionError(f"Error while writing to socket: {error}") from error
 
     def read_response(self, *args: Any, **options: Any) -> Any:
         with self.observing():
@@ -169,16 +190,25 @@ class _BlockingAttempt(_Attempt):
     def disconnect(self, *_: object, **__: object) -> None:
         self.broken = self.broken or "the transaction's connection was closed, and nothing was committed"
 
-    def ask(self, command: str) -> None:
+    def ask(self, *words: str) -> None:
         with self.observing():
-            self.send_packed_command(self.real.pack_command(command))
+            self.send_packed_command(self.real.pack_command(*words))
             self.read_response()
+
+    def begin(self) -> None:
+        try:
+            self.ask("BEGIN", "PINNED")
+        except redis.ResponseError as error:
+            if NO_PINNED not in str(error):
+                raise
+            self.ask("ROLLBACK")
+            self.ask("BEGIN")
 
     def run(self, client: redis.Redis, function: Callable[[redis.Redis], T]) -> T:
         pool: Any = _Pool(self, client.connection_pool)
         handle = _Client(connection_pool=pool)
         handle.response_callbacks = client.response_callbacks
-        self.ask("BEGIN")
+        self.begin()
         self.is_running = True
         try:
             result = function(handle)
@@ -228,6 +258,8 @@ class _Client(redis.Redis):
 def run_transaction(client: redis.Redis, function: Callable[[redis.Redis], T], *, tries: int = TRIES) -> T:
     """Calls `function` with a client whose commands form one transaction, commits that, and returns the function's result.
 
+    `client` is a `quorate.Redis` or a plain `redis.Redis`.
+
     An exception rolls the transaction back. After a conflict, a failover or a connection that was lost before COMMIT, the function is called
     again, up to `tries` times in all. After an `UnknownOutcomeError`, the transaction may have been committed.
     """
@@ -268,6 +300,7 @@ class _AsyncAttempt(_Attempt):
     def __init__(self, pooled: Any) -> None:
         super().__init__(pooled)
         self.stream = self.real._writer
+        self.is_resumable = isinstance(self.stream, Stream)
         self.lock = asyncio.Lock()  # held from a request to its last reply
 
     async def send_command(self, *words: Any, **_: object) -> None:
@@ -278,7 +311,10 @@ class _AsyncAttempt(_Attempt):
             if self.stream is None:
                 raise redis.ConnectionError("the client was closed")
             data = b"".join(chunks)
-            await self.stream.admit(data)
+            if self.is_resumable:
+                await self.stream.admit(data)
+            elif self.stream.is_closing():
+                raise redis.ConnectionError("the connection was closed")
             self.stream.writelines([data])
 
     async def read_response(self, *args: Any, **options: Any) -> Any:
@@ -288,16 +324,25 @@ class _AsyncAttempt(_Attempt):
     async def disconnect(self, *_: object, **__: object) -> None:
         self.broken = self.broken or "the transaction's connection was closed, and nothing was committed"
 
-    async def ask(self, command: str) -> None:
+    async def ask(self, *words: str) -> None:
         with self.observing():
-            await self.send_packed_command(self.real.pack_command(command))
+            await self.send_packed_command(self.real.pack_command(*words))
             await self.read_response()
+
+    async def begin(self) -> None:
+        try:
+            await self.ask("BEGIN", "PINNED")
+        except redis.ResponseError as error:
+            if NO_PINNED not in str(error):
+                raise
+            await self.ask("ROLLBACK")
+            await self.ask("BEGIN")
 
     async def run(self, client: redis.asyncio.Redis, function: Callable[[redis.asyncio.Redis], Awaitable[T]]) -> T:
         pool: Any = _AsyncPool(self, client.connection_pool)
         handle = _AsyncClient(connection_pool=pool)
         handle.response_callbacks = client.response_callbacks
-        await self.ask("BEGIN")
+        await self.begin()
         self.is_running = True
         try:
             result = await function(handle)

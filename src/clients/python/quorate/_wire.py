@@ -17,7 +17,7 @@ def message(*words: bytes | bytearray) -> bytes:
 
 
 def resume(session: str, number: int, state: bytes, sent: bytearray, last_kind: bytes) -> bytes:
-    output = [message(b"RESUME", session.encode(), b"%d" % number, state)]
+    output = [message(b"RESUME", session.encode(), b"%d" % number, state), message(b"PART", b"")]  # the empty one makes the node refuse a bare BEGIN
     for start in range(0, len(sent) or 1, PIECE_BYTES):
         output.append(message(b"PART" if start + PIECE_BYTES < len(sent) else last_kind, sent[start : start + PIECE_BYTES]))
     return b"".join(output)

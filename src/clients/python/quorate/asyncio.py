@@ -12,8 +12,9 @@ from redis.asyncio.retry import Retry
 
 from ._call import CALL, Call
 from ._cluster import DEADLINE_SECONDS, Cluster
+from ._conditions import AsyncPipeline as Pipeline
 from ._emitter import AsyncEmitter as Emitter
-from ._errors import UnknownOutcomeError
+from ._errors import UnknownOutcomeError, UnmetConditionError
 from ._load import get_or_load_async as get_or_load
 from ._options import fixed_options, patience, read_timeout, refuse_unwatch
 from ._pool import adapt, call_of_stand_in, no_slot, note_loan, seconds_for_slot
@@ -22,7 +23,7 @@ from ._stream import Stream
 from ._transaction import run_transaction_async as run_transaction
 from ._url import for_redis_py
 
-__all__ = ["ConnectionPool", "Emitter", "Redis", "UnknownOutcomeError", "get_or_load", "run_transaction"]
+__all__ = ["ConnectionPool", "Emitter", "Pipeline", "Redis", "UnknownOutcomeError", "UnmetConditionError", "get_or_load", "run_transaction"]
 
 _timeout: Any = vars(redis.asyncio.connection)["async_timeout"]  # `asyncio.timeout`, or its backport for Python 3.10
 _LOCK_GRACE_SECONDS = 0.02  # lets a connection report its own timeout, which has the cause
@@ -206,3 +207,7 @@ class Redis(redis.asyncio.Redis):
         """As `quorate.Redis.from_url`."""
         url, options = for_redis_py(url, options)
         return cast(Redis, super().from_url(url, *args, **options))
+
+    def pipeline(self, transaction: bool = True, shard_hint: str | None = None) -> Pipeline:
+        """As in redis-py. Its `require` adds conditions to the transaction."""
+        return Pipeline(self.connection_pool, self.response_callbacks, transaction, shard_hint)

@@ -36,6 +36,7 @@ type request struct {
 	Args                     []any
 	Keys                     []string
 	Commands                 [][]any
+	Conditions               [][]string
 	Workers, Rounds, Tries   int
 	Count                    int
 	Swallow, Pipelined       bool
@@ -127,6 +128,8 @@ func (d *driver) handle(ctx context.Context, r request) (any, error) {
 		return batch(ctx, d.client.Pipeline(), r.Commands)
 	case "multi":
 		return batch(ctx, d.client.TxPipeline(), r.Commands)
+	case "conditional":
+		return d.conditional(ctx, r)
 	case "watch":
 		return d.watch(ctx, r.Key)
 	case "script":

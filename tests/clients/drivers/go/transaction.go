@@ -84,3 +84,37 @@ func (d *driver) steps(ctx context.Context, r request, tx quorate.Tx, isFirst bo
 	}
 	return replies, nil
 }
+
+func (d *driver) conditional(ctx context.Context, r request) (result any, err error) {
+	run := func(pipe redis.Pipeliner) error {
+		if len(r.Args) > 0 {
+			must(d.client.Do(ctx, r.Args...).Err())
+		}
+		var cmds []*redis.Cmd
+		for _, words := range r.Commands {
+			cmds = append(cmds, pipe.Do(ctx, words...))
+		}
+		for _, words := range r.Conditions {
+			key, value := words[1], words[len(words)-1]
+			quorate.Require(ctx, pipe, map[string]quorate.Condition{
+				"NX": quorate.Absent(key), "XX": quorate.Exists(key), "IFEQ": quorate.Equals(key, value), "IFNE": quorate.Differs(key, value),
+			}[words[0]])
+		}
+		_, err := pipe.Exec(ctx)
+		replies := []any{}
+		for _, cmd := range cmds {
+			replies = append(replies, cmd.Val())
+		}
+		result = replies
+		return err
+	}
+	if r.Key == "" {
+		err = run(d.client.TxPipeline())
+	} else {
+		err = d.client.Watch(ctx, func(tx *redis.Tx) error { return run(tx.TxPipeline()) }, r.Key)
+	}
+	if err == redis.TxFailedErr {
+		return nil, nil
+	}
+	return result, err
+}

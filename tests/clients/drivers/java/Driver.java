@@ -25,6 +25,7 @@ import java.util.function.Supplier;
 import java.util.stream.Collectors;
 import java.util.stream.Stream;
 import org.apache.commons.pool2.impl.GenericObjectPoolConfig;
+import quorate.jedis.Condition;
 import quorate.jedis.Quorate;
 import quorate.jedis.UnknownOutcomeException;
 import redis.clients.jedis.CommandArguments;
@@ -62,7 +63,7 @@ final class Driver {
 
     record Request(String op, Config config, List<String> args, List<List<String>> commands, String key, String source,
             List<String> keys, String channel, int workers, int rounds, int tries, boolean swallow, boolean pipelined, String fail,
-            boolean pooled, int count) {
+            boolean pooled, int count, List<List<String>> conditions) {
     }
 
     private final UnifiedJedis client;
@@ -138,6 +139,7 @@ final class Driver {
             case "call" -> client.executeCommand(command(request.args));
             case "pipeline" -> pipeline(request.commands);
             case "multi" -> multi(request.commands);
+            case "conditional" -> conditional(request);
             case "watch" -> watch(request.key);
             case "script" -> script(request);
             case "transaction" -> transactions(request);
@@ -208,6 +210,27 @@ final class Driver {
         }
     }
 
+    private Object conditional(Request request) {
+        var conditions = request.conditions.stream().map(words -> switch (words.get(0)) {
+            case "NX" -> Condition.absent(words.get(1));
+            case "XX" -> Condition.exists(words.get(1).getBytes(UTF_8));
+            case "IFEQ" -> Condition.equalTo(words.get(1), words.get(2));
+            default -> Condition.differs(words.get(1), words.get(2));
+        }).toArray(Condition[]::new);
+        try (var jedis = request.key.isEmpty() ? null : pool.getResource()) {
+            if (jedis != null) {
+                jedis.watch(request.key);
+            }
+            if (!request.args.isEmpty()) {
+                send(client, request.args);
+            }
+            try (var transaction = jedis == null ? Quorate.multi(client, conditions) : Quorate.multi(jedis, conditions)) {
+                request.commands.forEach(args -> transaction.sendCommand(command(args)));
+                return transaction.exec();
+            }
+        }
+    }
+
     private long watch(String key) {
         try (var jedis = pool.getResource()) {
             while (true) {
@@ -244,7 +267,7 @@ final class Driver {
                     var calls = new AtomicInteger();
                     Function<UnifiedJedis, Object> work = tx -> steps(request, tx, calls.incrementAndGet() == 1);
                     results.add(request.pooled ? Quorate.runTransaction(pool, request.tries, work)
-                            : Quorate.runTransaction((RedisClient) client, request.tries, work));
+                            : Quorate.runTransaction(client, request.tries, work));
                 }
             } catch (RuntimeException | AssertionError e) {
                 failure.set(e);

@@ -87,10 +87,14 @@ final class FakeNode implements AutoCloseable {
     private void serve(Socket link) {
         try (link) {
             var in = new RedisInputStream(link.getInputStream());
-            while (true) {
+            for (boolean isResumable = false; ; ) {
                 var message = words(in);
                 await(() -> !hangs);
-                String reply = switch (message.get(0)) {
+                isResumable |= message.equals(List.of("HELLO", "RESUMABLE"));
+                if (!isResumable) {
+                    heard.add(String.join(" ", message));
+                }
+                String reply = !isResumable ? reply(message) : switch (message.get(0)) {
                     case "HELLO" -> "+" + cluster + "\r\n";
                     case "STEP" -> step(message.get(1));
                     case "ABANDON" -> heard.add("ABANDON") ? "+END 0 0 0 0\r\n" : "";
@@ -122,6 +126,7 @@ final class FakeNode implements AutoCloseable {
             case "HELLO" -> "*2\r\n+proto\r\n:" + command.get(1) + "\r\n";
             case "GET" -> "+" + command.get(1) + "\r\n";
             case "INCR" -> ":1\r\n";
+            case "EXEC" -> "*-1\r\n";
             case "PING" -> "+PONG\r\n";
             default -> "+OK\r\n";
         };

@@ -4,7 +4,7 @@ import { readFileSync } from "node:fs";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import { type ChainableCommander, Redis, ReplyError } from "ioredis";
-import { getOrLoad, Quorate, runTransaction, UnknownOutcomeError } from "quorate-ioredis";
+import { execIf, getOrLoad, Quorate, runTransaction, UnknownOutcomeError } from "quorate-ioredis";
 
 /** With its default of 20, ioredis 6 tries wrong addresses for longer than the suite waits. */
 const RETRIES = 5;
@@ -31,6 +31,7 @@ interface Request {
   config: Config;
   args: string[];
   commands: string[][];
+  conditions: string[][];
   key: string;
   keys: string[];
   source: string;
@@ -141,6 +142,14 @@ class Driver {
 
   multi({ commands }: Request) {
     return run(this.#client.multi(), commands);
+  }
+
+  async conditional({ commands, conditions, key, args }: Request) {
+    if (key) await this.#client.watch(key);
+    if (args.length > 0) await this.#client.call(args[0], ...args.slice(1));
+    const transaction = this.#client.multi();
+    for (const [name, ...rest] of commands) transaction.call(name, ...rest);
+    return (await execIf(transaction, ...conditions.flat()))?.map(([error, reply]) => error ?? reply);
   }
 
   async watch({ key }: Request) {

@@ -1,11 +1,12 @@
-// What only runTransaction for JavaScript has. tests/clients/packages.py runs it with the address of a node.
+// What only the transactions for JavaScript have. tests/clients/packages.py runs it with the address of a node.
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
 import { randomUUID } from "node:crypto";
 import { once } from "node:events";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { Quorate, runTransaction } from "quorate-ioredis";
+import { Redis } from "ioredis";
+import { Emitter, execIf, NotEmittableError, Quorate, runTransaction } from "quorate-ioredis";
 
 function connect(t, options = {}) {
   const client = new Quorate([process.argv[2]], { keyPrefix: randomUUID(), ...options });
@@ -46,4 +47,59 @@ test("it follows the client's database, and commits commands that nobody awaits"
 test("transactions can't be nested", async (t) => {
   const nested = (tx) => runTransaction(tx, assert.fail);
   await assert.rejects(runTransaction(connect(t), nested), /nested/);
+});
+
+test("no form of exec drops its conditions", async (t) => {
+  const client = connect(t);
+  const plain = new Redis(`redis://${process.argv[2]}`, { keyPrefix: client.options.keyPrefix });
+  t.after(() => plain.disconnect());
+  const unpipelined = async (exec) => {
+    await client.multi({ pipeline: false });
+    await client.incr("count");
+    return exec();
+  };
+  const forms = {
+    exec: (...words) => client.multi().incr("count").exec(...words),
+    list: (...words) => client.multi([["incr", "count"]]).exec(words),
+    buffers: (...words) => client.multi().incr("count").execBuffer(...words.map((word) => Buffer.from(word))),
+    callback: (...words) => promisify((done) => client.multi().incr("count").exec(...words, done))(),
+    inline: async (...words) => (await client.pipeline().multi().incr("count").exec(...words).exec()).at(-1)[1],
+    unpipelined: (...words) => unpipelined(() => client.exec(...words)),
+    unpipelinedBuffer: (...words) => unpipelined(() => client.execBuffer(...words)),
+    unpipelinedCallback: (...words) => unpipelined(promisify((done) => client.exec(...words, done))),
+    plain: (...words) => execIf(plain.multi().incr("count"), ...words),
+  };
+  await client.set("taken", "NX");
+  let count = 0;
+  for (const [name, form] of Object.entries(forms)) {
+    assert.equal(await form("IFEQ", "taken", "NX", "NX", "taken"), null, name);
+    assert.equal((await form("IFEQ", "taken", "NX", "XX", "taken")).flat().at(-1), ++count, name);
+  }
+  await assert.rejects(forms.exec("NX"), /EXECABORT/);
+  assert.throws(() => client.pipeline().incr("count").exec("NX", "taken"), /need a transaction/);
+  assert.deepEqual(await client.multi().get("count").exec(undefined), [[null, String(count)]]);
+});
+
+test("EXEC fails if its WATCH went to an earlier connection", async (t) => {
+  const client = connect(t);
+  const increment = () => client.multi().incr("count").exec();
+  for (const awaitsConnection of [true, false]) {
+    await client.watch("count");
+    client.disconnect(true);
+    await once(client, awaitsConnection ? "ready" : "close");
+    assert.equal(await increment(), null);
+  }
+  client.disconnect(true);
+  await once(client, "close");
+  assert.deepEqual(await Promise.all([client.watch("count"), increment()]), ["OK", [[null, 1]]]);
+  await client.watch("count");
+  client.disconnect(true);
+  await once(client, "ready");
+  await client.unwatch();
+  assert.deepEqual(await increment(), [[null, 2]]);
+});
+
+test("an emitter refuses conditions", async () => {
+  const emitter = new Emitter({ query: assert.fail });
+  await assert.rejects(emitter.multi().incr("count").exec("NX", "count"), NotEmittableError);
 });

@@ -42,6 +42,22 @@ class Driver:
     async def multi(self, commands: list[list[str]]) -> object:
         return await self.pipeline(commands, transaction=True)
 
+    async def conditional(self, commands: list[list[str]], conditions: list[list[str]], key: str, args: list[str]) -> object:
+        async with self.client.pipeline() as pipeline:
+            if key:
+                await pipeline.watch(key)
+                pipeline.multi()
+            if args:
+                await self.call(args)
+            for command in commands:
+                pipeline.execute_command(*command)
+            for condition in conditions:
+                pipeline.require(*condition)
+            try:
+                return await pipeline.execute()
+            except quorate.UnmetConditionError:
+                return None
+
     async def watch(self, key: str) -> object:
         async def increment(pipeline: Any) -> int:
             number = int(await pipeline.get(key) or 0) + 1

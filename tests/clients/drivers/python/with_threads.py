@@ -50,6 +50,22 @@ class Driver:
     def multi(self, commands: list[list[str]]) -> object:
         return self.pipeline(commands, transaction=True)
 
+    def conditional(self, commands: list[list[str]], conditions: list[list[str]], key: str, args: list[str]) -> object:
+        with self.client.pipeline() as pipeline:
+            if key:
+                pipeline.watch(key)
+                pipeline.multi()
+            if args:
+                self.call(args)
+            for command in commands:
+                pipeline.execute_command(*command)
+            for condition in conditions:
+                pipeline.require(*condition)
+            try:
+                return pipeline.execute()
+            except quorate.UnmetConditionError:
+                return None
+
     def watch(self, key: str) -> object:
         def increment(pipeline: Any) -> int:
             number = int(pipeline.get(key) or 0) + 1

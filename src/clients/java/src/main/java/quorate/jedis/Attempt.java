@@ -2,15 +2,16 @@ package quorate.jedis;
 
 import static java.nio.charset.StandardCharsets.UTF_8;
 
+import java.net.SocketTimeoutException;
 import java.util.ArrayDeque;
 import java.util.LinkedList;
 import java.util.Locale;
 import java.util.Queue;
 import java.util.Set;
-import java.util.function.Function;
+import java.util.function.Supplier;
+import java.util.regex.Pattern;
 import redis.clients.jedis.CommandArguments;
 import redis.clients.jedis.Connection;
-import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.exceptions.JedisConnectionException;
 import redis.clients.jedis.exceptions.JedisDataException;
 import redis.clients.jedis.exceptions.JedisException;
@@ -22,8 +23,12 @@ final class Attempt implements ConnectionProvider {
     enum Setback { CONFLICT, OUTAGE }
 
     private static final Set<String> REFUSED = Set.of("COMMIT", "ROLLBACK", "RESET");
+    /** From a node or the proxy, to a plain client. */
+    private static final Pattern UNKNOWN = Pattern.compile("UNKNOWN ([0-9a-f]{32}-\\d+) (.*)");
 
     private final Connection real;
+    /** Only such a connection knows whether a request has run when it fails. */
+    private final boolean isResumable;
     /** Who gets each reply that is still to be read. */
     private final Queue<View> waiting = new ArrayDeque<>();
     private boolean open = true;
@@ -33,13 +38,9 @@ final class Attempt implements ConnectionProvider {
     private RuntimeException broken;
     private Setback setback;
 
-    Attempt(Connection real) {
+    Attempt(Connection real, boolean isResumable) {
         this.real = real;
-    }
-
-    /** A client with the default options. All versions of Jedis have this constructor. */
-    static UnifiedJedis client(ConnectionProvider attempt) {
-        return new UnifiedJedis(attempt, attempt.getConnection().getRedisProtocol()) { };
+        this.isResumable = isResumable;
     }
 
     synchronized Setback setback() {
@@ -47,10 +48,10 @@ final class Attempt implements ConnectionProvider {
     }
 
     /** Afterwards the connection has no transaction, or is marked as broken. */
-    <T> T run(Factory<?> factory, Function<UnifiedJedis, T> work) {
+    <T> T run(Supplier<T> work) {
         try {
             begin();
-            T result = work.apply(factory.transactionClient(this));
+            T result = work.get();
             commit();
             return result;
         } finally {
@@ -59,7 +60,16 @@ final class Attempt implements ConnectionProvider {
     }
 
     private synchronized void begin() {
-        ask("BEGIN");
+        try {
+            ask("BEGIN", "PINNED");
+        } catch (JedisDataException e) {
+            if (!String.valueOf(e.getMessage()).contains("wrong number of arguments")) {
+                throw e;
+            }
+            // A node of 0.4.0, to which the transaction has now failed.
+            ask("ROLLBACK");
+            ask("BEGIN");
+        }
         running = true;
     }
 
@@ -98,9 +108,9 @@ final class Attempt implements ConnectionProvider {
         }
     }
 
-    private void ask(String command) {
+    private void ask(String command, String... args) {
         var view = new View();
-        send(view, new CommandArguments(() -> command.getBytes(UTF_8)));
+        send(view, new CommandArguments(() -> command.getBytes(UTF_8)).addObjects((Object[]) args));
         receive(view);
     }
 
@@ -158,6 +168,10 @@ final class Attempt implements ConnectionProvider {
         try {
             reply = real.getOne();
         } catch (JedisDataException e) {
+            var unknown = UNKNOWN.matcher(String.valueOf(e.getMessage()));
+            if (unknown.matches()) {
+                throw lose(new UnknownOutcomeException(unknown.group(1), unknown.group(2)));
+            }
             reply = e;
             if (setback == null) {
                 setback = switch (String.valueOf(e.getMessage()).split(" ", 2)[0]) {
@@ -178,10 +192,13 @@ final class Attempt implements ConnectionProvider {
         if (error.getCause() instanceof Handshake.Failure) {
             return error; // as if the pool had failed to connect
         }
+        if (committing && !isResumable && error instanceof JedisConnectionException) {
+            broken = new UnknownOutcomeException("", error.getMessage());
+        }
         if (!committing && (error instanceof JedisConnectionException || error instanceof UnknownOutcomeException)) {
             String reason = error instanceof UnknownOutcomeException ? "no node has answered" : error.getMessage();
             broken = new JedisConnectionException("the transaction has lost its connection, and nothing was committed: " + reason);
-            setback = Setback.OUTAGE;
+            setback = !isResumable && error.getCause() instanceof SocketTimeoutException ? null : Setback.OUTAGE;
         }
         return broken;
     }

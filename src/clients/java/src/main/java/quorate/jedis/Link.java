@@ -102,6 +102,7 @@ final class Link {
     /** {@code last} names the message with the last piece of {@code sent}. */
     void resume(String session, long number, byte[] state, ByteBuffer sent, String last) {
         add("RESUME", bytes(session), bytes(Long.toString(number)), ByteBuffer.wrap(state));
+        add("PART", bytes("")); // makes the node refuse a bare BEGIN
         while (sent.remaining() > PIECE) {
             add("PART", sent.slice(sent.position(), PIECE));
             sent.position(sent.position() + PIECE);

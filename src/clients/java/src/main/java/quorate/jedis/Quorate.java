@@ -9,6 +9,7 @@ import redis.clients.jedis.Jedis;
 import redis.clients.jedis.JedisClientConfig;
 import redis.clients.jedis.JedisPool;
 import redis.clients.jedis.RedisClient;
+import redis.clients.jedis.Transaction;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.util.Pool;
 
@@ -84,12 +85,27 @@ public final class Quorate {
     }
 
     /**
+     * Replaces {@code client.multi()}, for any client with a pool. Unless all conditions hold at the commit, {@code exec()} returns null,
+     * and nothing is written.
+     */
+    public static Transaction multi(UnifiedJedis client, Condition... conditions) {
+        Versions.requireBasics();
+        return ConditionalConnection.multi(client, conditions);
+    }
+
+    /** Like {@link #multi(UnifiedJedis, Condition...)}, in place of {@code jedis.multi()}. It heeds the keys that {@code jedis} watches. */
+    public static Transaction multi(Jedis jedis, Condition... conditions) {
+        Versions.requireBasics();
+        return ConditionalConnection.multi(jedis, conditions);
+    }
+
+    /**
      * Calls {@code work} with a client whose commands form one transaction, commits that, and returns the result of {@code work}.
      *
      * <p>An exception rolls the transaction back. After a conflict, a failover or a connection that was lost before COMMIT, {@code work}
      * is called again. After an {@link UnknownOutcomeException}, the transaction may have been committed.
      *
-     * <p>{@code client} comes from {@code builder}. Were it declared as a RedisClient, no call would compile with an older Jedis.
+     * <p>{@code client} comes from {@code builder}, or is a plain client with a pool, such as a RedisClient or a JedisPooled.
      */
     public static <T> T runTransaction(UnifiedJedis client, Function<UnifiedJedis, T> work) {
         return runTransaction(client, DEFAULT_TRIES, work);
@@ -97,8 +113,8 @@ public final class Quorate {
 
     /** Like {@link #runTransaction(UnifiedJedis, Function)}, and throws the last error after so many tries. */
     public static <T> T runTransaction(UnifiedJedis client, int tries, Function<UnifiedJedis, T> work) {
-        Versions.requireRedisClient("Quorate.runTransaction with a client");
-        return new Tries<>(tries, work).run(ClientBuilder.poolOf(client));
+        Versions.requireBasics();
+        return new Tries<>(tries, work).run(client);
     }
 
     /** Like {@link #runTransaction(UnifiedJedis, Function)}, with a connection of a JedisPool. */

@@ -19,8 +19,7 @@ final class QuoratePool extends JedisPool {
 
     static JedisPool of(GenericObjectPoolConfig<Jedis> poolConfig, List<String> nodes, JedisClientConfig config, Duration deadline) {
         var cluster = new Cluster(nodes, config, deadline);
-        // A Jedis ignores the prefix of keys, so its transactions must, too.
-        return new QuoratePool(poolConfig, new Factory<>(cluster, new PoolFactory(cluster, config), Jedis::getConnection, Attempt::client));
+        return new QuoratePool(poolConfig, new Factory<>(cluster, new PoolFactory(cluster, config), Jedis::getConnection));
     }
 
     @Override

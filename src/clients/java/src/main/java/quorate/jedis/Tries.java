@@ -3,10 +3,16 @@ package quorate.jedis;
 import java.io.Closeable;
 import java.io.IOException;
 import java.util.concurrent.ThreadLocalRandom;
+import java.util.function.BiFunction;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.slf4j.LoggerFactory;
+import redis.clients.jedis.Connection;
+import redis.clients.jedis.Jedis;
+import redis.clients.jedis.RedisProtocol;
 import redis.clients.jedis.UnifiedJedis;
 import redis.clients.jedis.exceptions.JedisException;
+import redis.clients.jedis.providers.PooledConnectionProvider;
 import redis.clients.jedis.util.Pool;
 
 /** One call of {@code runTransaction}. It keeps its connection while that works, since the server gives turns to one that loses often. */
@@ -28,18 +34,29 @@ final class Tries<T> {
         this.work = work;
     }
 
-    <R extends Closeable> T run(Pool<R> pool) {
-        if (pool == null || !(pool.getFactory() instanceof Factory<R> factory)) {
-            throw new IllegalArgumentException("runTransaction needs a client from Quorate.builder, or a pool from Quorate.pool");
-        }
+    T run(UnifiedJedis client) {
+        var provider = Internals.providerOf(client);
+        var commands = Internals.commandsOf(client);
+        boolean isResumable = provider instanceof PooledConnectionProvider pooled && pooled.getPool().getFactory() instanceof Factory;
+        return run(provider::getConnection, connection -> connection, isResumable,
+                (attempt, protocol) -> Internals.client(attempt, protocol, commands));
+    }
+
+    /** A Jedis ignores the prefix of keys, so its transactions must, too. */
+    T run(Pool<Jedis> pool) {
+        return run(pool::getResource, Jedis::getConnection, pool.getFactory() instanceof Factory, Internals::client);
+    }
+
+    private <R extends Closeable> T run(Supplier<R> pool, Function<R, Connection> connectionOf, boolean isResumable,
+            BiFunction<Attempt, RedisProtocol, UnifiedJedis> clients) {
         while (true) {
-            R resource = pool.getResource();
+            R resource = pool.get();
             try {
-                var connection = factory.connectionOf(resource);
+                var connection = connectionOf.apply(resource);
                 do {
-                    var attempt = new Attempt(connection);
+                    var attempt = new Attempt(connection, isResumable);
                     try {
-                        return attempt.run(factory, work);
+                        return attempt.run(() -> work.apply(clients.apply(attempt, connection.getRedisProtocol())));
                     } catch (RuntimeException e) {
                         if (!pause(attempt.setback())) {
                             throw e;

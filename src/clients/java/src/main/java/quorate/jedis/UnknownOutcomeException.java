@@ -9,11 +9,15 @@ public final class UnknownOutcomeException extends JedisException {
     private final String id;
 
     UnknownOutcomeException(String id, String failure) {
-        super("the outcome is unknown (" + failure + "); ask TXN STATUS " + id + " before you repeat a write");
+        super("the outcome is unknown (" + failure + "); " + (id.isEmpty() ? "look at the keys" : "ask TXN STATUS " + id)
+                + " before you repeat a write");
         this.id = id;
     }
 
-    /** The argument for {@code TXN STATUS}, which tells whether the writes were committed. */
+    /**
+     * The argument for {@code TXN STATUS}, which tells whether the writes were committed. It is empty if a plain client of Jedis has lost
+     * its connection during the COMMIT of {@code runTransaction}.
+     */
     public String getId() {
         return id;
     }
