@@ -82,7 +82,7 @@ restore: {}
 #  7:
 #    # `newest`, or the name of a backup's folder or archive. Required.
 #    from: newest
-#    # Options of `quorate restore`: replace, merge, skip, no-users, no-settings, no-rewind.
+#    # Options of `quorate restore`: replace, merge, skip, users, no-users, no-settings, no-rewind.
 #    options: []
 #    # Default: those of `backup`, whose other values also apply.
 #    url: s3://BUCKET/PREFIX

@@ -287,6 +287,8 @@ with_faults_of_transactions! {
     ForgottenPartMissed "forgotten-part-missed" "P16" Restores;
     /// After `quorate recover`, slots go where the cluster map has them, and not where their keys are.
     RepairTrustsMap "repair-trusts-map" "P2" Repairs;
+    /// The repair after `quorate recover` goes on with the survivors' versions, so it grants fencing tokens again.
+    RepairForgetsLostGrants "repair-forgets-lost-grants" "P1" Repairs;
 
     // ── Change feeds
     /// The removal of an expired key is not captured.

@@ -21,7 +21,7 @@ const AUTHORITY: &str = "authority";
 pub struct CertificateOptions {
     /// Name in the certificate, and of its files: NAME.pem and NAME.key.
     ///
-    /// Existing files are replaced, which renews a certificate. It keeps its hosts. Running nodes reload theirs automatically.
+    /// A certificate that this authority has issued is renewed. It keeps its hosts. Running nodes reload theirs automatically.
     name: String,
     /// For a node certificate: its host names and IP addresses, separated by commas. They are added to those that it has.
     ///
@@ -73,6 +73,7 @@ fn issue(options: &CertificateOptions) -> Result<(), String> {
         .map_err(|why| format!("the CA in {} can't be used: {why}", dir.display()))?;
     let now = system_clock()();
     let hosts = [earlier_hosts(&dir.join(format!("{name}.pem")))?, hosts.clone()].concat();
+    check_renewable(dir, name, &authority)?;
     let issued = if hosts.is_empty() {
         if name
             .strip_prefix("node-")
@@ -100,7 +101,7 @@ fn earlier_hosts(file: &Path) -> Result<Vec<String>, String> {
     };
     hosts.map_err(|why| {
         format!(
-            "cannot read the hosts of {}: {why}. Delete it to issue a new certificate, for a node with --hosts",
+            "cannot read the hosts of {}: {why}. Delete it and its key to issue a new certificate, for a node with --hosts",
             file.display()
         )
     })
@@ -135,19 +136,39 @@ pub fn for_cluster(hosts: &[String], count: usize) -> Result<Files, String> {
     Ok(all)
 }
 
-/// Checks that a new authority replaces no other one, which a cluster may need.
+/// Checks that new files replace no others, which a cluster may need.
 ///
 /// # Errors
 /// Text for the user.
-pub fn check_new(dir: &Path) -> Result<(), String> {
-    let key = dir.join(format!("{AUTHORITY}.key"));
-    if key.exists() {
-        return Err(format!(
+pub fn check_new(dir: &Path, files: &[(String, String)]) -> Result<(), String> {
+    match files
+        .iter()
+        .map(|(name, _)| dir.join(name))
+        .find(|file| file.exists())
+    {
+        Some(file) => Err(format!(
             "{} exists already; remove it first, or choose another directory",
-            key.display()
-        ));
+            file.display()
+        )),
+        None => Ok(()),
     }
-    Ok(())
+}
+
+/// Checks that the files of this name, if there are any, are of a certificate that the authority may renew.
+fn check_renewable(dir: &Path, name: &str, authority: &Authority) -> Result<(), String> {
+    let [certificate, key] = ["pem", "key"].map(|kind| dir.join(format!("{name}.{kind}")));
+    match fs::read(&certificate) {
+        Ok(text) if authority.has_issued(&text) => Ok(()),
+        Ok(_) => Err(format!(
+            "{} is from another CA. Move it and its key away first, or choose another name",
+            certificate.display()
+        )),
+        Err(_) if key.exists() => Err(format!(
+            "{} exists without its certificate. Remove it first, or choose another name",
+            key.display()
+        )),
+        Err(_) => Ok(()),
+    }
 }
 
 /// Writes files that only their owner can read. Each one is there as a whole or not at all.
@@ -202,6 +223,30 @@ mod tests {
         assert_ne!(fs::read(&certificate).expect("it was written"), before);
         assert_eq!(issue(&options("ann", &[])), Ok(()));
         assert!(issue(&options("../ann", &[])).is_err() && issue(&options("authority", &[])).is_err());
+    }
+
+    #[test]
+    fn files_from_elsewhere_are_not_replaced() {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let file = |name: &str| dir.path().join(name);
+        let made = for_cluster(&[], 1).expect("they are made");
+        write(dir.path(), &made).expect("they are written");
+        let foreign = Authority::new("company", 0).and_then(|other| other.for_client("ann", 0));
+        write(dir.path(), &files("ann", foreign.expect("it is made"))).expect("they are written");
+        let key = fs::read(file("ann.key")).expect("it was written");
+        let ann = CertificateOptions {
+            name: "ann".into(),
+            hosts: Vec::new(),
+            dir: dir.path().into(),
+        };
+        assert!(issue(&ann).is_err_and(|why| why.contains("another CA")));
+        fs::remove_file(file("ann.pem")).expect("it is there");
+        assert!(issue(&ann).is_err_and(|why| why.contains("ann.key exists")));
+        assert_eq!(fs::read(file("ann.key")).expect("it is there"), key);
+
+        // Careful users keep the authority's key on another machine.
+        fs::remove_file(file("authority.key")).expect("it is there");
+        assert!(check_new(dir.path(), &made).is_err_and(|why| why.contains("authority.pem")));
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! `quorate export`: writes all keys and functions to an RDB file, which a Redis can load.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::future::pending;
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -11,14 +12,14 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::config::url_scheme;
-use quorate::machine::rdb::file::{FEED_FACT, facts};
+use quorate::machine::rdb::file::{FEED_FACT, UNEVEN_FACT, facts};
 use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
-use super::backup::manifest::FeedPosition;
+use super::backup::manifest::{self, FeedPosition};
 use super::nodes::{NodeOptions, Nodes};
 use super::out;
 
@@ -43,7 +44,8 @@ const READ_BYTES: usize = 256 << 10;
 /// A node that sends nothing for this time has failed. It waits up to 30 s for a shard's new leader.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there.
+/// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there. 3 if the file is
+/// not of one moment.
 pub fn run(options: &ExportOptions) -> ExitCode {
     if let Some(scheme) = url_scheme(&options.file) {
         out::error(format_args!(
@@ -73,7 +75,7 @@ pub fn run(options: &ExportOptions) -> ExitCode {
         }
     });
     match exported {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(code) => code,
         Err(why) => {
             out::error(why);
             ExitCode::FAILURE
@@ -94,7 +96,7 @@ pub async fn interrupted() {
     }
 }
 
-async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<(), String> {
+async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<ExitCode, String> {
     let reachable = options.nodes.reach(nodes).await?;
     let address = reachable.first().ok_or("no usable node")?;
     let failed = |why: String| format!("{address}: {why}");
@@ -130,7 +132,14 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
         .map_err(|e| format!("cannot save the file: {e}"))?;
     // The file is complete, even if this line can't be printed.
     let _ = out::print(&told);
-    Ok(())
+    if facts(&head, UNEVEN_FACT).is_empty() {
+        return Ok(ExitCode::SUCCESS);
+    }
+    out::error(
+        "a node's disk is full, so each shard was copied at another moment, and the export may have parts of transactions. Stop all writes, \
+         or free space, and export again",
+    );
+    Ok(ExitCode::from(3))
 }
 
 fn progress() -> ProgressBar {
@@ -233,6 +242,11 @@ impl Target {
         if before.as_ref().is_some_and(|before| !before.is_file()) {
             return Err(io::Error::other("it exists, and isn't a file"));
         }
+        if before.is_some() && !is_replaceable(&path)? {
+            return Err(io::Error::other(
+                "it exists, and is no earlier export. Remove it first, or name another file",
+            ));
+        }
         if path.file_name().is_none() {
             return Err(io::Error::other("it is not the name of a file"));
         }
@@ -265,6 +279,22 @@ impl Target {
     }
 }
 
+/// Whether a file is empty, or an RDB file that Quorate has exported. The dump of a Redis and the file of a backup are not.
+fn is_replaceable(path: &Path) -> io::Result<bool> {
+    let mut head = Vec::new();
+    File::open(path)?
+        .take(FACTS_BYTES as u64)
+        .read_to_end(&mut head)?;
+    // Redis stores this number as an integer, so `facts` doesn't find it there.
+    let is_ours = facts(&head, "redis-bits") == [b"64"];
+    let is_shard = path
+        .file_name()
+        .and_then(OsStr::to_str)
+        .is_some_and(manifest::is_shard_name);
+    let is_of_backup = is_shard && path.with_file_name(manifest::NAME).exists();
+    Ok(head.is_empty() || is_ours && !is_of_backup)
+}
+
 pub fn folder(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
@@ -291,11 +321,15 @@ mod tests {
         [data, &crc64::crc64(0, data).to_le_bytes()].concat()
     }
 
+    fn older() -> Vec<u8> {
+        quorate::machine::rdb::file::FileWriter::begin(0).end()
+    }
+
     /// Exports over an older file. Returns the result, and what the folder has then.
     async fn exported(answer: &[u8]) -> (Result<(), String>, Vec<Vec<u8>>) {
         let folder = tempfile::TempDir::new().expect("a folder");
         let path = folder.path().join("dump.rdb");
-        fs::write(&path, "older").expect("a file");
+        fs::write(&path, older()).expect("a file");
         let mut target = Target::open(&path).expect("a target");
         let mut from = answer;
         let write = async |bytes: Bytes| target.write(&bytes);
@@ -333,7 +367,7 @@ mod tests {
         ] {
             let (received, files) = exported(answer).await;
             assert!(received.expect_err(why).contains(why));
-            assert_eq!(files, [b"older"]);
+            assert_eq!(files, [older()]);
         }
     }
 

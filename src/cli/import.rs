@@ -40,6 +40,8 @@ pub struct ImportOptions {
     #[arg(long, conflicts_with_all = ["from", "follow", "until_caught_up", "replace", "merge", "scan"])]
     promote: bool,
     /// Follow the server's changes until Ctrl-C, which prepares the switch. A second Ctrl-C takes over the last changes.
+    ///
+    /// Until then the cluster refuses writes, unless --merge is given.
     #[arg(long)]
     follow: bool,
     /// Follow the server's changes until there are no more, and end then.
@@ -48,7 +50,7 @@ pub struct ImportOptions {
     /// Delete what the cluster has in the databases that are imported. Without effect on an import that goes on after an interruption.
     #[arg(long)]
     replace: bool,
-    /// Keep what the cluster has, except for keys that the import has as well.
+    /// Keep what the cluster has, except for keys and libraries of functions that the import has as well.
     #[arg(long, conflicts_with = "replace")]
     merge: bool,
     /// Leave out what the cluster can't take, such as values above 64 MiB, and list it at the end. Otherwise the import stops there.
@@ -191,7 +193,7 @@ async fn target(options: &NodeOptions, nodes: &Nodes) -> Result<Target, String> 
         clients.push(nodes.client(&addresses, client_options).await?);
         addresses.rotate_left(1);
     }
-    Ok(Target::new(clients))
+    Ok(Target::new(&clients))
 }
 
 async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Result<ExitCode, String> {

@@ -175,7 +175,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     }
     redis.check_restrictions(&Config::parse(&text, FILE).map_err(|e| e.to_string())?)?;
     if protection.by_tls {
-        certificate::check_new(&dir.join(certificate::DIR))?;
+        certificate::check_new(&dir.join(certificate::DIR), &certificates)?;
     }
     if hosts.iter().all(|host| is_this_machine(host)) && !is_working_directory(&dir) {
         text = with_data_in(&text, &dir);

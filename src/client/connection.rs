@@ -28,6 +28,8 @@ pub(super) struct Reach {
     pub credentials: Option<Credentials>,
     pub identity: Arc<Identity>,
     pub database: u16,
+    /// Whether its connections may write to a standby.
+    pub is_importer: bool,
     /// The cache, if the client keeps copies of what it reads.
     pub cache: Option<Cache>,
     pub checks: Checks,
@@ -44,6 +46,7 @@ impl Reach {
             credentials,
             identity,
             database: 0,
+            is_importer: false,
             cache: None,
             checks: Checks::default(),
         }
@@ -56,6 +59,7 @@ impl Reach {
             credentials: self.credentials.clone(),
             identity: Arc::clone(&self.identity),
             database,
+            is_importer: self.is_importer,
             cache: (cache_bytes > 0).then(|| Cache::new(cache_bytes)),
             checks: Checks::default(),
         }
@@ -108,6 +112,9 @@ impl Connection {
     pub(crate) async fn open(reach: &Arc<Reach>, address: &str) -> io::Result<Connection> {
         let opened = timeout(CONNECTING, Connection::log_in(reach, address)).await;
         let mut connection = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        if reach.is_importer {
+            timeout(CONNECTING, connection.declare_importer()).await??;
+        }
         connection.node = Some((Arc::clone(reach), address.into()));
         Ok(connection)
     }
@@ -135,6 +142,17 @@ impl Connection {
                 io::ErrorKind::InvalidData,
                 format!("not a RESP3 server: HELLO returned {other:?}"),
             )),
+        }
+    }
+
+    async fn declare_importer(&mut self) -> io::Result<()> {
+        let declare = Request::read("QUORATE BACKUP").arg("IMPORTER");
+        match self.ask(&[&declare]).await? {
+            // An older node has no standbys that refuse writes, and a user without this right may still import into other clusters.
+            Value::Error(why) if !why.starts_with(b"ERR") && !why.starts_with(b"NOPERM") => {
+                Err(io::Error::other(String::from_utf8_lossy(&why).into_owned()))
+            }
+            _ => Ok(()),
         }
     }
 

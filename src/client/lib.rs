@@ -291,6 +291,15 @@ impl Client {
         Client::new(reach, self.inner.addresses.clone(), self.inner.options.clone())
     }
 
+    /// A client that may write to a standby, for `quorate import` and `quorate restore`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_import(&self) -> Client {
+        let mut reach = self.inner.reach.again(self.inner.reach.database, 0);
+        reach.is_importer = true;
+        Client::new(reach, self.inner.addresses.clone(), self.inner.options.clone())
+    }
+
     fn new(reach: Reach, addresses: Vec<String>, options: Options) -> Client {
         let inner = Inner {
             reach: Arc::new(reach),

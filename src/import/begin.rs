@@ -4,6 +4,7 @@ use super::job::{Existing, Failed, Job};
 use super::lineage;
 use super::mark::{self, Mark, Progress};
 use super::target::no_such_database;
+use crate::client::Error;
 
 /// Returns how far the import is. `new` is the mark of one that hasn't begun.
 pub(crate) async fn at(job: &Job<'_>, databases: &[u16], new: Mark) -> Result<Mark, Failed> {
@@ -79,13 +80,48 @@ pub(crate) async fn discard(job: &Job<'_>) -> Result<(), Failed> {
         let databases: Vec<u16> = masters.databases.into_iter().rev().collect();
         make_room(job, &databases).await?;
     }
-    end(job).await
+    // A standby stays one, since another import follows.
+    remove_mark(job, false).await
+}
+
+/// Has the cluster refuse the writes of its clients until the import ends. They would mix with the changes of the source.
+pub(crate) async fn refuse_writes(job: &Job<'_>) -> Result<(), Failed> {
+    match set_standby("YES", job).await {
+        Err(Error::Invalid(why)) if why.starts_with("NOPERM") => Err(Failed::told(format!(
+            "cannot have the cluster refuse writes while it follows: {why}. Give the user +quorate|backup"
+        ))),
+        Err(Error::Invalid(why)) => {
+            job.show.say(&format!(
+                "warning: the cluster takes writes while it follows. To have it refuse them, finalize its upgrade to 0.5.0, and restart \
+                 the import. It says: {why}"
+            ));
+            Ok(())
+        }
+        set => Ok(set?),
+    }
+}
+
+async fn set_standby(answer: &str, job: &Job<'_>) -> Result<(), Error> {
+    let words = ["QUORATE", "BACKUP", "STANDBY", answer];
+    job.target.client(0).await?.command(&words, false).await.map(drop)
 }
 
 /// Marks the import as complete.
 pub(crate) async fn end(job: &Job<'_>) -> Result<(), Failed> {
+    remove_mark(job, true).await
+}
+
+/// The mark goes last, so that an interrupted end can be repeated. Clients write only when tokens have risen.
+async fn remove_mark(job: &Job<'_>, takes_writes: bool) -> Result<(), Failed> {
     if let Some(found) = Mark::read(&job.target).await? {
         Box::pin(lineage::take_over(&found, job)).await?;
+    }
+    if takes_writes {
+        match set_standby("NO", job).await {
+            // An older release, or a user without the right. If the cluster is a standby nevertheless, it refuses the `DEL`.
+            Ok(()) | Err(Error::Invalid(_)) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
     job.target.client(0).await?.del(&[mark::NAME]).await?;
     Ok(())

@@ -20,7 +20,7 @@ use super::source::{Old, Source};
 use super::target::{bytes, command, no_such_database};
 use crate::base::Millis;
 use crate::client::{Error, Frame};
-use crate::machine::version_within;
+use crate::machine::version_bound;
 
 /// How often a standby asks for its source's version. That stops the source's writes for some milliseconds.
 pub(crate) const VERSION_ASKED: Duration = Duration::from_secs(600);
@@ -49,6 +49,12 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
         return Ok(());
     }
     let old = &mut source.masters[0].old;
+    let cluster = cluster_id(old).await?;
+    if cluster.is_some() && cluster.map(in_hex) == job.target.cluster_id().await? {
+        return Err(Failed::told(
+            "the old server is a node of the cluster that would be written to. Name the new cluster with --addr or --config",
+        ));
+    }
     let obstacle = match resumed {
         Some(mark) if mark.is_native() => None,
         Some(_) => {
@@ -65,7 +71,6 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
     if let Some(version) = version {
         raise(version, job).await?;
     }
-    let cluster = cluster_id(old).await?;
     // After a switch there and back, this cluster is the standby again.
     note_replaced(cluster, "NO", job).await?;
     source.set_lineage(Lineage {
@@ -86,15 +91,15 @@ async fn cluster_id(old: &mut Old) -> Result<Option<(u64, u64)>, Failed> {
     Ok(half(0).zip(half(16)))
 }
 
+fn in_hex((high, low): (u64, u64)) -> String {
+    format!("{high:016x}{low:016x}")
+}
+
 async fn note_replaced(cluster: Option<(u64, u64)>, answer: &str, job: &Job<'_>) -> Result<(), Failed> {
-    let Some((high, low)) = cluster else { return Ok(()) };
-    let words = [
-        "QUORATE",
-        "BACKUP",
-        "REPLACES",
-        &format!("{high:016x}{low:016x}"),
-        answer,
-    ];
+    let Some(id) = cluster.map(in_hex) else {
+        return Ok(());
+    };
+    let words = ["QUORATE", "BACKUP", "REPLACES", &id, answer];
     match job.target.client(0).await?.command(&words, false).await {
         Ok(_) => {}
         Err(Error::Invalid(why)) => job.show.say(&format!(
@@ -190,8 +195,9 @@ async fn version_of_backup(old: &mut Old) -> Result<u64, Failed> {
     facts["version"].as_u64().ok_or_else(unexpected)
 }
 
-async fn raise((version, asked): (u64, Millis), job: &Job<'_>) -> Result<(), Failed> {
-    let above = version_within(version, job.now().saturating_sub(asked) + MARGIN_MS).to_string();
+/// Lets later writes have higher versions than a cluster can have reached that had `version` at the time `asked`.
+pub(crate) async fn raise((version, asked): (u64, Millis), job: &Job<'_>) -> Result<(), Failed> {
+    let above = version_bound(version, asked, job.now() + MARGIN_MS).to_string();
     let words = ["QUORATE", "BACKUP", "RAISE", &above];
     match job.target.client(0).await?.command(&words, false).await {
         Ok(_) => {}

@@ -238,6 +238,10 @@ async fn begin(source: &Source, censuses: &[Census], further: bool, job: &Job<'_
             "the interrupted import was to follow the old server's changes: add --follow or --until-caught-up",
         ))
     } else {
+        // With `--merge` the cluster has data of its own, whose clients go on.
+        if follows && job.how.existing != Existing::Keep {
+            begin::refuse_writes(job).await?;
+        }
         Ok(mark)
     }
 }

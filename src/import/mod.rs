@@ -20,6 +20,7 @@ mod compare;
 mod follow;
 mod job;
 mod keys;
+mod libraries;
 mod lineage;
 mod live;
 mod mark;
@@ -70,6 +71,9 @@ pub async fn from_file(file: &Path, job: &Job<'_>) -> Result<(), Failed> {
                 "the interrupted import was to follow the old server's changes: name the server, and add --follow",
             ));
         }
+        if let Some(version) = census.facts.version {
+            lineage::raise(version, job).await?;
+        }
         if !mark.releasing {
             store::dump(file, &census, job, &mut mark, |place| Some(place)).await?;
             if let Some(found) =
@@ -97,7 +101,8 @@ pub async fn promote(job: &Job<'_>) -> Result<(), Failed> {
         let found = Mark::read(&job.target).await?;
         let Some(mut mark) = found.filter(|mark| mark.held == follow::SHIFT) else {
             return Err(Failed::told(
-                "this cluster is no standby: no `quorate import --follow` from a Quorate cluster is unfinished in it",
+                "this cluster is no standby: no `quorate import --follow` from a Quorate cluster is unfinished in it. If it has followed a \
+                 Redis that is lost, its keys can't get their true expiry: QUORATE BACKUP STANDBY NO lets it take writes as it is",
             ));
         };
         if !mark.has_loaded() {

@@ -12,7 +12,7 @@ use crate::machine::json;
 use crate::machine::rdb::{self, Refused};
 use crate::machine::values::list::{self, End};
 use crate::machine::values::stream::{self, Stream};
-use crate::machine::values::{Kind, Value, hash, set, zset};
+use crate::machine::values::{Kind, Marks, Value, hash, set, zset};
 
 /// Larger payloads may hold more than `RESTORE` unpacks, since strings and lists can be compressed to less than a thousandth.
 pub const SMALL_BYTES: usize = 128 << 10;
@@ -107,10 +107,24 @@ impl Pieces {
                 value
                     .as_str()
                     .map(|string| command(&[b"SET", key, &string.whole()]))
-                    .into_iter(),
+                    .into_iter()
+                    .chain(marks(key, Marks::of(value.view()))),
             ),
         }
     }
+}
+
+/// The command that gives a string its marks, if it has any.
+fn marks(key: &[u8], marks: Marks) -> Option<Words> {
+    let (token, memcached) = (marks.token.to_string(), marks.memcached.to_string());
+    let words = [
+        b"STANDBYEDIT",
+        key,
+        b"MARKS",
+        token.as_bytes(),
+        memcached.as_bytes(),
+    ];
+    (marks != Marks::default()).then(|| command(&words))
 }
 
 /// Encodes a stream without its entries, so that `XADD` takes any id afterwards.
@@ -123,11 +137,7 @@ fn groups_of(whole: &Stream) -> Result<Vec<u8>, Refused> {
     if let Some(producers) = whole.producers() {
         *empty.producers_mut() = producers.clone();
     }
-    let payload = if whole.is_held() {
-        rdb::dump_native(value.view())?
-    } else {
-        rdb::dump(value.view())?
-    };
+    let payload = rdb::dump_exact(value.view())?;
     if are_needed(&payload) {
         return Err(Refused::TooLarge(BULK_BYTES_MAX));
     }

@@ -49,7 +49,7 @@ async fn ask(server: &Server, link: &mut Link, received: Option<(String, u64)>) 
     match server.dialect {
         Dialect::Quorate => abilities.push(command(&["REPLCONF", "capa", "quorate"])),
         Dialect::Valkey => abilities.push(command(&["REPLCONF", "version", "9.0.0"])),
-        Dialect::Redis => {}
+        Dialect::Redis | Dialect::Backup => {}
     }
     link.ask(&abilities).await?;
     let (id, next) = match received {

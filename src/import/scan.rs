@@ -7,7 +7,7 @@ use super::compare::{self, Counts};
 use super::job::{Failed, Job, Unit, shown};
 use super::mark::{self, Mark, Progress};
 use super::source::{Old, Source, Walk};
-use super::store::{self, Writes};
+use super::store::Writes;
 use super::target::command;
 use super::{begin, lineage};
 
@@ -77,7 +77,7 @@ async fn processes(source: &mut Source) -> Result<String, Failed> {
 async fn libraries(job: &Job<'_>, old: &mut Old) -> Result<(), Failed> {
     let replies = old.ask(&[command(&["FUNCTION", "DUMP"])]).await?;
     match replies.first() {
-        Some(Reply::BulkString(payload)) => store::library(job, payload).await,
+        Some(Reply::BulkString(payload)) => super::libraries::restore(job, payload).await,
         // Servers before Redis 7 have no functions.
         Some(Reply::Error(why)) if !why.contains("unknown command") => {
             job.leave_out(format!("libraries of functions: {why}"))

@@ -16,6 +16,9 @@ use std::path::{Path, PathBuf};
 
 use parking_lot::Mutex;
 
+const LOCK: &str = "lock";
+const DUMP: &str = "dump.rdb";
+const UNFINISHED_DUMP: &str = "dump.rdb.part";
 const CHANGES: &str = "changes-";
 const UNFINISHED_CHANGES: &str = "changes.part";
 /// Changes that are in the cluster are deleted once the file has this size.
@@ -59,6 +62,25 @@ fn parse(name: &str) -> Option<(String, u64)> {
     Some((id.into(), offset.parse().ok()?))
 }
 
+/// Refuses a folder with files that an import would overwrite or delete, such as the dump in a Redis's own directory. An import's files always
+/// have its empty lock beside them.
+fn refuse_foreign_files(folder: &Path) -> io::Result<()> {
+    if fs::metadata(folder.join(LOCK)).is_ok_and(|lock| lock.len() == 0) {
+        return Ok(());
+    }
+    for entry in fs::read_dir(folder)? {
+        let name = entry?.file_name().to_string_lossy().into_owned();
+        if [LOCK, DUMP, UNFINISHED_DUMP, UNFINISHED_CHANGES].contains(&&*name) || parse(&name).is_some() {
+            let why = format!(
+                "{} is not from an import, which would replace it. Choose another --dir",
+                folder.join(name).display()
+            );
+            return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
+        }
+    }
+    Ok(())
+}
+
 impl Spool {
     /// Opens the folders for so many masters.
     pub(crate) fn open_all(folder: &Path, masters: usize) -> io::Result<Vec<Spool>> {
@@ -73,7 +95,8 @@ impl Spool {
     /// Opens a folder, and finds what an interrupted import has left there.
     pub(crate) fn open(folder: &Path) -> io::Result<Spool> {
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-        let lock = private(&folder.join("lock"))?;
+        refuse_foreign_files(folder)?;
+        let lock = private(&folder.join(LOCK))?;
         match lock.try_lock() {
             Ok(()) => {}
             Err(TryLockError::WouldBlock) => {
@@ -117,7 +140,7 @@ impl Spool {
     }
 
     pub(crate) fn dump(&self) -> PathBuf {
-        self.folder.join("dump.rdb")
+        self.folder.join(DUMP)
     }
 
     /// The server's history, and the offset up to which it is here.
@@ -145,7 +168,7 @@ impl Spool {
     }
 
     fn unfinished(&self) -> PathBuf {
-        self.folder.join("dump.rdb.part")
+        self.folder.join(UNFINISHED_DUMP)
     }
 
     /// Deletes a new dump that could not be written for this reason. Returns an error that says what to do if the disk is full.
@@ -261,7 +284,7 @@ impl Spool {
     /// Deletes the folder.
     pub(crate) fn remove(self) -> io::Result<()> {
         drop(self.clear()?);
-        for name in ["dump.rdb", "dump.rdb.part", UNFINISHED_CHANGES, "lock"] {
+        for name in [DUMP, UNFINISHED_DUMP, UNFINISHED_CHANGES, LOCK] {
             match fs::remove_file(self.folder.join(name)) {
                 Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
                 _ => {}

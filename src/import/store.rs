@@ -12,11 +12,11 @@ use tokio::time::Instant;
 use super::census::{self, Census};
 use super::job::{Failed, Job, Unit, shown};
 use super::keys::{Run, write_all, write_large};
+use super::libraries;
 use super::mark::{self, Mark, Progress};
 use super::pieces::{self, SMALL_BYTES};
 use super::rdb::{Entry, Item, Key};
 use super::readable::Readable;
-use super::target::{command, refusal};
 use crate::base::Millis;
 use crate::base::slot::slot_of_name;
 use crate::machine::rdb::{may_be_queue, without_queue};
@@ -139,12 +139,12 @@ impl<'a> Writes<'a> {
     async fn add_of_file(&mut self, at: At, key: Key<'_>) -> Result<(), Failed> {
         let is_plain = key.expires == 0 && !mark::is_it(key.database, key.name);
         let Some(value) = is_plain.then(|| key.string(SMALL_BYTES)).flatten() else {
-            let entry = key.into_entry();
-            if self.rewind_ms > 0 && entry.payload.as_deref().is_ok_and(pieces::are_needed) {
+            let is_large = key.value.as_ref().is_ok_and(|value| value.len() > BATCH_BYTES);
+            if is_large && (self.rewind_ms > 0 || key.has_extras()) {
                 // Batches under way aren't polled while it is decoded, so they would time out.
                 self.finish().await?;
             }
-            return self.add(at, entry.rewound(self.rewind_ms)).await;
+            return self.add(at, key.into_entry().rewound(self.rewind_ms)).await;
         };
         self.make_room(at, key.database, key.name.len() + value.len())
             .await?;
@@ -284,7 +284,7 @@ pub(crate) async fn write_file(
         let at = dump.place();
         match dump.item(|_| true)? {
             Item::Key(key) => writes.add_of_file(at, key).await?,
-            Item::Library(payload) => writes.beside(library(writes.job, &payload)).await?,
+            Item::Library(payload) => writes.beside(libraries::restore(writes.job, &payload)).await?,
             Item::End => break,
         }
         // A look at the clock for each small key would take a tenth of the time.
@@ -295,18 +295,6 @@ pub(crate) async fn write_file(
         }
     }
     writes.finish().await
-}
-
-/// Loads libraries of functions, in the form of `FUNCTION DUMP`.
-pub(crate) async fn library(job: &Job<'_>, payload: &[u8]) -> Result<(), Failed> {
-    let restore = command(&[&b"FUNCTION"[..], b"RESTORE", payload, b"REPLACE"]);
-    match job.target.client(0).await?.command(&restore, true).await {
-        Ok(_) => Ok(()),
-        Err(error) => match refusal(&error) {
-            Some(why) => job.leave_out(format!("a library of functions: {why}")),
-            None => Err(error.into()),
-        },
-    }
 }
 
 #[cfg(test)]
@@ -335,7 +323,7 @@ mod tests {
             scans: false,
             folder: ".".into(),
         };
-        let job = Job::new(Target::new(Vec::new()), how, &Silent, watch::channel(0).1);
+        let job = Job::new(Target::new(&[]), how, &Silent, watch::channel(0).1);
         let mut writes = Writes::new(&job, 0);
         let (connected, connection) = oneshot::channel();
         writes.under_way.push(Box::pin(async move {

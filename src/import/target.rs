@@ -35,9 +35,9 @@ pub struct Target {
 impl Target {
     /// `nodes` share the work: each should have another node as its first address.
     #[must_use]
-    pub fn new(nodes: Vec<Client>) -> Target {
+    pub fn new(nodes: &[Client]) -> Target {
         Target {
-            nodes,
+            nodes: nodes.iter().map(Client::for_import).collect(),
             clients: Mutex::default(),
             busy: Mutex::default(),
             turn: AtomicUsize::new(0),
@@ -107,6 +107,20 @@ impl Target {
         Ok(())
     }
 
+    /// The cluster's id in hexadecimal digits. `None` for releases before 0.3.0.
+    pub(super) async fn cluster_id(&self) -> Result<Option<String>, Error> {
+        match self
+            .client(0)
+            .await?
+            .call::<String>(Request::read("HELLO").arg("CLUSTER-ID"))
+            .await
+        {
+            Ok(text) => Ok(text.split(' ').next().map(String::from)),
+            Err(Error::Invalid(_)) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
     /// The number of keys in a database.
     pub(super) async fn size(&self, database: u16) -> Result<u64, Error> {
         let reply = self.client(database).await?.command(&["DBSIZE"], false).await?;
@@ -141,12 +155,13 @@ pub(super) fn command<A: AsRef<[u8]>>(words: &[A]) -> Vec<Bytes> {
 /// Why the cluster refuses a command for what it is. `None` for errors that say nothing about the command, such as full memory, or locks
 /// that were held for too long.
 pub(super) fn refusal(error: &Error) -> Option<String> {
-    const OF_THE_CLUSTER: [&str; 6] = [
+    const OF_THE_CLUSTER: [&str; 7] = [
         "OOM ",
         "MISCONF",
         "NOPERM",
         "NOAUTH",
         "LOADING",
+        "READONLY",
         "max number of clients",
     ];
     // How `EXEC` begins when it blames a command.

@@ -64,7 +64,7 @@ pub use functions::{Function, FunctionChange, FunctionFlag, Libraries, Library, 
 pub use items::are_long;
 pub use keyspace::access::{Access, Counted, Use};
 pub use keyspace::evictable::{Amount, Eviction};
-pub use keyspace::grants::version_within;
+pub use keyspace::grants::version_bound;
 pub use keyspace::interest::WriteWatch;
 pub use keyspace::sampling::{Candidate, Walk};
 pub use keyspace::tally::Tally;

@@ -4,6 +4,8 @@
 //! commands, and their replicas must agree nevertheless.
 //!
 //! Change feeds are registered here too, under names that no user can have, because a user's right to a feed's key depends on its filter.
+//! So is the fact that the cluster is a standby, which takes the right to write from all users. Like any change of the users, that holds on
+//! all nodes when it is acknowledged.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -19,6 +21,8 @@ use quorate_base::codec::{self, CodecError};
 const FEED: &str = "feed ";
 /// An entry that is there as long as only feeds were changed, and never the users.
 const ONLY_FEEDS: &str = "feed only";
+/// An entry that is there while the cluster is a standby. It is named like a feed, so that release 0.4.0 doesn't take it for a user.
+const STANDBY: &str = "feed standby";
 
 fn is_feed(name: &[u8]) -> bool {
     name.starts_with(FEED.as_bytes())
@@ -133,6 +137,24 @@ impl Users {
         }
     }
 
+    /// Whether only imports may write.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.by_name.contains_key(STANDBY.as_bytes())
+    }
+
+    /// The change that makes the cluster a standby, or ends that.
+    #[must_use]
+    pub fn as_standby(&self, number: u64, is_standby: bool) -> UsersChange {
+        let mut change = self.without_feeds(number, &[]);
+        if is_standby {
+            change.put.insert(STANDBY.into(), UserRules::default());
+        } else {
+            change.removed.push(STANDBY.into());
+        }
+        change
+    }
+
     /// Approximate size in bytes, for limits.
     #[must_use]
     pub fn weight(&self) -> usize {
@@ -230,6 +252,16 @@ mod tests {
         let mut users = Users::default();
         assert!(users.change(users.with_feed(1, &filter).expect("it is encoded")));
         assert_eq!((users.all_feeds().count(), users.feeds().count()), (1, 0));
+    }
+
+    #[test]
+    fn a_standby_has_no_further_user_or_feed_and_outlasts_their_changes() {
+        let mut users = Users::default();
+        assert!(users.change(users.as_standby(1, true)));
+        assert!(!users.are_set() && users.iter().next().is_none() && users.all_feeds().next().is_none());
+        assert!(users.change(change(2, 1, &[], &["ann"])) && users.is_standby());
+        assert!(users.change(users.as_standby(3, false)));
+        assert!(users.are_set() && !users.is_standby());
     }
 
     #[test]

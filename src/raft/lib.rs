@@ -66,7 +66,7 @@ pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer, hear_newcomer, no
 pub use links::wire::{LinkError, newest_wire_version};
 pub use links::{Affiliation, Detour, Missing, Refills, address_hash};
 pub use lulls::{Lulls, Stage};
-pub use members::{Changing, Members, Remainder, Term, delete_replica, remainder};
+pub use members::{Changing, Members, Remainder, Term, delete_replica, last_batch, remainder};
 pub use options::GroupOptions;
 pub use state::figures::Figures;
 pub use state::outbox::Outbox;

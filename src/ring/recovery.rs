@@ -9,11 +9,20 @@
 //! | served by some shards | the one with the highest version, since versions rise across moves |
 //! | only in the copy of an unfinished move | the shard with that copy, even if it is incomplete |
 //! | nowhere | the shard that the map names |
+//!
+//! The lost entries may have granted locks, whose fencing tokens are made of versions. So all shards go on above the highest version that
+//! any of them can have reached in the time that the survivors' logs lack.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_base::{Mutant, mutant};
-use quorate_machine::{Holdings, SlotRepair, SlotSet};
+use quorate_base::{Millis, Mutant, mutant};
+use quorate_machine::{Holdings, SlotRepair, SlotSet, version_bound};
+
+/// By how much the clock of a lost leader may have been ahead of that of the repair.
+const MARGIN_MS: Millis = 600_000;
+
+/// For each shard, the index and the time of an entry at the end of a survivor's log.
+pub type LastEntries = BTreeMap<u16, (u64, Millis)>;
 
 /// What makes the map and the shards agree.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +46,32 @@ pub struct Found<'a> {
     pub held: &'a BTreeMap<u16, Holdings>,
     /// The shards of which a majority is left, so that they have lost no entry.
     pub whole: &'a BTreeSet<u16>,
+    /// A shard that is missing here may lack entries of any age.
+    pub last_entries: &'a LastEntries,
+    pub now: Millis,
+}
+
+impl Found<'_> {
+    /// A version that no lost entry has exceeded.
+    fn version(&self) -> u64 {
+        let of_keys = self
+            .held
+            .values()
+            .flat_map(|has| has.served.values().chain(has.arrived.values()));
+        let last = |shard| self.last_entries.get(shard).copied().unwrap_or_default();
+        // Keys don't tell of released locks. A lost move may have brought the versions of any shard to any other.
+        let of_logs = self
+            .held
+            .iter()
+            .map(|(shard, has)| last(shard).0 + has.state.ahead);
+        let highest = of_keys.copied().chain(of_logs).max().unwrap_or(0);
+        let cut = self.held.keys().filter(|shard| !self.whole.contains(shard));
+        let bounds = cut.map(|shard| version_bound(highest, last(shard).1, self.now + MARGIN_MS));
+        bounds
+            .filter(|_| !mutant::is(Mutant::RepairForgetsLostGrants))
+            .max()
+            .unwrap_or(highest)
+    }
 }
 
 /// Plans a repair with this id.
@@ -47,11 +82,9 @@ pub fn repair(id: u64, found: Found<'_>) -> Repair {
         given,
         held,
         whole,
+        ..
     } = found;
-    let versions = held
-        .values()
-        .flat_map(|has| has.served.values().chain(has.arrived.values()));
-    let version = versions.max().copied().unwrap_or(0);
+    let version = found.version();
     let step = |shard: &u16| SlotRepair {
         id,
         given: given.get(shard).copied().unwrap_or(0),

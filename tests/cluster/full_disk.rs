@@ -377,3 +377,25 @@ fn fill_and_delete(saves: bool) {
     write(&mut small, 1, "small");
     small.all_run();
 }
+
+#[test]
+#[ignore = "extended suite"]
+fn an_export_from_full_disks_says_that_it_is_not_of_one_moment() {
+    allow_elections();
+    if !may_mount("cluster::full_disk::an_export_from_full_disks_says_that_it_is_not_of_one_moment") {
+        return;
+    }
+    let mut small = SmallDisks::start();
+    let file = small.nodes().dir.path().join("dump.rdb").display().to_string();
+    write(&mut small, 1, "k");
+    for node in NODES {
+        small.fill(node);
+    }
+    small.wait_for(true, &NODES);
+    let ran = small.nodes().command(&["export", &file]);
+    assert!(
+        ran.code == Some(3) && ran.err.contains("parts of transactions"),
+        "{ran:?}"
+    );
+    assert!(fs::metadata(file).is_ok_and(|file| file.len() > 0));
+}

@@ -1,6 +1,7 @@
 //! A backup is of one moment, although clients go on with transactions over several shards, and fills a cluster of another shape.
 
-use std::net::SocketAddr;
+use std::io::{self, Write};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -39,6 +40,14 @@ pub fn succeed(args: &[&str], folder: &Path, node: Option<SocketAddr>) {
         "{args:?}: {}",
         String::from_utf8_lossy(&ran.stderr)
     );
+}
+
+/// Sends lines to a memcached port, and returns all that it answers.
+pub fn memcached(address: SocketAddr, lines: &[&str]) -> String {
+    let mut stream = TcpStream::connect(address).expect("the node listens");
+    let sent = stream.write_all(format!("{}\r\nquit\r\n", lines.join("\r\n")).as_bytes());
+    sent.and_then(|()| io::read_to_string(stream))
+        .expect("it answers")
 }
 
 pub fn ask(connection: &mut Connection, command: &[&str]) -> String {

@@ -14,6 +14,7 @@ mod large;
 mod machine;
 mod many;
 mod moving;
+mod observable;
 mod past;
 mod pieces;
 mod values;

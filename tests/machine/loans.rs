@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::Reply;
 use quorate_machine::commands::{FeedCommand, LOAN_MS, Lend, Loan, LoanStep, parsed};
-use quorate_machine::{Command, Effects, Response, Rules};
+use quorate_machine::rdb::file::{Dialect, FileWriter};
+use quorate_machine::{Command, Effects, Moment, PartStart, Response, Rules};
 use quorate_txn::Scratch;
 
 use crate::machine::digest::thawed;
@@ -212,4 +213,42 @@ fn feeds_get_the_pop_and_the_return_but_no_ledger() {
         .map(|it| it.database)
         .collect();
     assert_eq!(databases, [0, 0]);
+}
+
+/// The keys of a shard, as a file of this dialect has them.
+fn in_file(talk: &Talk, dialect: Dialect) -> Vec<u8> {
+    let copy = talk.state().copy(Moment::Since(u64::MAX)).expect("a copy");
+    let (mut file, mut next) = (FileWriter::part(0), Some(PartStart::default()));
+    while let Some(from) = next {
+        let part = copy.part_for(from, dialect).expect("it can be encoded");
+        file.add(&part.bytes);
+        next = part.next;
+    }
+    file.take()
+}
+
+#[test]
+fn a_backup_has_the_elements_of_overdue_loans_and_a_replica_gets_them_later() {
+    for (fill, pops) in [
+        ("RPUSH q a b c", ["BLPOP q 0", "LPOP q"]),
+        ("RPUSH q a b c; PEXPIREAT q 900000", ["BRPOP q 0", "LPOP q 2"]),
+        ("ZADD q 1 a 2 b 3.5 c", ["BZPOPMAX q 0", "ZPOPMIN q 2"]),
+    ] {
+        let mut talk = Talk::shard();
+        talk.run(fill);
+        let whole = in_file(&talk, Dialect::Backup);
+        for (id, pop) in (1..).zip(pops) {
+            reply(&mut talk, lend(id, pop));
+        }
+        let popped = in_file(&talk, Dialect::Redis);
+        assert_eq!(
+            in_file(&talk, Dialect::Backup),
+            popped,
+            "{fill}: they are on their way"
+        );
+        talk.now += LOAN_MS / 2;
+        talk.ask(sweep());
+        assert_eq!(in_file(&talk, Dialect::Backup), whole, "{fill}");
+        assert_eq!(in_file(&talk, Dialect::Redis), popped, "{fill}");
+    }
 }

@@ -1,5 +1,5 @@
 //! The repair of slots after `quorate recover`. Slots move at random among shards, and then each shard and the map fall back to a random
-//! earlier state of their own, as if they had lost the end of their logs.
+//! earlier state of their own, as if they had lost the end of their logs. Each write also takes a lock, whose token must rise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,7 +11,7 @@ use quorate_ring::recovery::{Found, Repair, repair};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use quorate_base::RetryReason;
+use quorate_base::{Reply, RetryReason};
 use test_support::mutants::mutate;
 use test_support::talk::*;
 
@@ -35,6 +35,8 @@ struct World {
     maps: Vec<Map>,
     /// The value of the last write. It rises.
     written: u64,
+    /// The last fencing token of the lock in each key's slot.
+    tokens: [i64; KEYS],
 }
 
 fn key(n: usize) -> String {
@@ -57,6 +59,7 @@ impl World {
             maps: vec![map.clone()],
             map,
             written: 0,
+            tokens: [0; KEYS],
         };
         (0..KEYS).for_each(|n| world.write(n));
         // No log is lost so far back that it lacks these writes.
@@ -81,6 +84,22 @@ impl World {
         self.written += 1;
         let set = run(&format!("SET {} {}", key(n), self.written));
         assert_eq!(self.ask(self.owner(n), set), ok(), "{}", key(n));
+        // A released lock leaves no key that tells of its token.
+        let locking = run(&format!(
+            "LOCK {{{0}}}lock me 1000; UNLOCK {{{0}}}lock me",
+            key(n)
+        ));
+        let Response::Replies(replies) = self.ask(self.owner(n), locking) else {
+            panic!("the shard doesn't serve {}", key(n));
+        };
+        let before = self.tokens[n];
+        match replies[0] {
+            Reply::Int(token) if token > before => self.tokens[n] = token,
+            ref other => panic!(
+                "the lock of {} has got {other:?} after the token {before}",
+                key(n)
+            ),
+        }
     }
 
     fn step(&mut self, shard: u16, step: SlotStep) {
@@ -158,11 +177,16 @@ impl World {
             .zip(&self.shards)
             .map(|(shard, talk)| (shard, talk.state().holdings()()));
         let held = held.collect();
+        let last_entries = (0..)
+            .zip(&self.shards)
+            .map(|(shard, talk)| (shard, (talk.index, talk.now)));
         let found = Found {
             owners: &self.map.owners,
             given: &self.map.given,
             held: &held,
             whole,
+            last_entries: &last_entries.collect(),
+            now: self.shards[0].now,
         };
         (repair(id, found), held)
     }
@@ -186,6 +210,7 @@ fn check(seed: u64) -> [bool; 3] {
         world.move_keys(id, from, (from + rng.random_range(1..SHARDS)) % SHARDS);
         world.write(rng.random_range(0..KEYS));
     }
+    (0..KEYS).for_each(|_| world.write(0));
     world.lose_ends_of_logs(&mut rng);
     let before: Vec<Option<u64>> = (0..KEYS).map(|n| world.newest(n)).collect();
     // The first leader dies after some of its steps, and its last one arrives after all those of the second.

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 use super::manifest;
+use super::place::Place;
 use crate::cli::out;
 
 const LOCK: &str = ".lock";
@@ -103,10 +104,26 @@ impl Directory {
         Ok(path)
     }
 
+    /// Deletes a backup. Other files in its folder stay, and so does the folder then.
     pub fn delete(&self, name: &str) -> io::Result<()> {
-        // One that is deleted only in part must not look like a backup.
+        let folder = self.folder.join(name);
+        let names = Place::Disk(folder.clone()).list()?;
+        let shards: Vec<_> = names
+            .iter()
+            .filter(|name| manifest::is_shard_name(name))
+            .collect();
+        // One that is deleted only in part must not look like a backup. The next sweep deletes what has been moved.
         let gone = self.begin()?;
-        fs::rename(self.folder.join(name), gone.path().join("old"))?;
+        if names.len() == shards.len() + 1 {
+            fs::rename(folder, gone.path().join("old"))?;
+        } else {
+            for name in [manifest::NAME]
+                .into_iter()
+                .chain(shards.into_iter().map(String::as_str))
+            {
+                fs::rename(folder.join(name), gone.path().join(name))?;
+            }
+        }
         gone.close()
     }
 }

@@ -143,7 +143,9 @@ impl Manifest {
     /// versions of that time as tokens of locks.
     #[must_use]
     pub fn version_at(&self, now: u64) -> u64 {
-        quorate::machine::version_within(self.version, now.saturating_sub(self.time))
+        /// More than clocks differ, and than what a recovery or the promotion of a standby has added for that since the backup.
+        const MARGIN_MS: u64 = 2 * 3_600_000;
+        quorate::machine::version_bound(self.version, self.time, now + MARGIN_MS)
     }
 
     /// The highest [`FileFacts::ahead_ms`].

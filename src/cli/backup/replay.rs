@@ -8,9 +8,9 @@ use clap::Args;
 use indicatif::ProgressBar;
 use quorate::base::{Millis, date};
 use quorate::config::url_scheme;
-use quorate::machine::rdb::file::FileWriter;
+use quorate::machine::rdb::file::{Dialect, FileWriter};
 use quorate::machine::users::Users;
-use quorate::machine::{PartStart, ShardCopy};
+use quorate::machine::{PartStart, ShardCopy, version_bound};
 use quorate::replay::{Goal, Past, archives, cluster_of, from_archives};
 
 use super::bar;
@@ -114,6 +114,7 @@ fn make(
     for (shard, copy) in &past.shards {
         files.push(write(*shard, copy, &unfinished.place())?);
     }
+    let version = past.shards.values().map(ShardCopy::version).max().unwrap_or(0);
     let manifest = Manifest {
         feeds: Vec::new(),
         format: FORMAT,
@@ -121,7 +122,8 @@ fn make(
         time,
         nodes: BTreeMap::new(),
         databases: databases(&past),
-        version: past.shards.values().map(ShardCopy::version).max().unwrap_or(0),
+        // A shard whose archive ends early may have gone on.
+        version: version_bound(version, past.time.min(time), time),
         files,
         users: (!options.no_users).then(|| lines(&past.users)),
         settings: Some(past.settings.values()),
@@ -175,7 +177,7 @@ fn write(shard: u16, copy: &ShardCopy, folder: &Place) -> Result<FileFacts, Stri
     let mut rdb = FileWriter::begin(copy.time());
     let mut next = Some(PartStart::default());
     while let Some(from) = next {
-        let part = copy.part(from).map_err(|e| failed(&e))?;
+        let part = copy.part_for(from, Dialect::Backup).map_err(|e| failed(&e))?;
         rdb.add(&part.bytes);
         file.write(&rdb.take()).map_err(|e| failed(&e))?;
         next = part.next;

@@ -8,15 +8,14 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use futures::future::OptionFuture;
-use quorate::client::Options;
+use quorate::client::{Client, Options};
 use quorate::host::system_clock;
 use quorate::import::{self, BackupFile, Check, Existing, Follow, How};
 
 use super::bar;
 use super::blob::Blob;
 use super::manifest::{FileFacts, Manifest};
-use super::server_state::{Memory, Settings, memories, restore_users};
+use super::server_state::{Memory, Settings, Users, is_cluster, memories};
 use super::stored::{Stored, Summing};
 use crate::cli::import::{LEFT_OUT, carry_out};
 use crate::cli::nodes::{NodeOptions, Nodes};
@@ -35,8 +34,7 @@ pub struct RestoreOptions {
     /// standard input.
     #[arg(value_name = "SOURCE")]
     from: PathBuf,
-    /// Delete the cluster's existing data: first the keys of all databases and the functions, then the settings and users that are not in
-    /// the backup.
+    /// Delete the cluster's keys in all databases, and its functions. Its users and settings stay.
     #[arg(long)]
     replace: bool,
     /// Keep the cluster's existing data, but overwrite keys that are also in the backup.
@@ -45,10 +43,14 @@ pub struct RestoreOptions {
     /// Skip values that the cluster can't store, and list them.
     #[arg(long)]
     skip: bool,
-    /// Don't restore ACL users. By default, they replace users of the same name, including `default`, after all keys are restored.
+    /// Add the backup's ACL users that the cluster lacks, even if it has or had users of its own. They get the passwords of the backup,
+    /// which may have been revoked since.
+    #[arg(long, conflicts_with = "no_users")]
+    users: bool,
+    /// Don't restore ACL users. By default, a cluster that has never had any gets those of the backup.
     #[arg(long)]
     no_users: bool,
-    /// Don't restore the settings that CONFIG SET had stored.
+    /// Don't restore the settings that CONFIG SET had stored. By default, the cluster gets those for which it has stored no value.
     #[arg(long)]
     no_settings: bool,
     /// Keep expiries as they are in the backup. By default, if the log time of its cluster was ahead of the clocks, they are set back by
@@ -117,11 +119,7 @@ async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Re
     let manifest = &stored.manifest;
     let rewinds = !options.no_rewind && announce_rewind(manifest);
     let files = check(stored, rewinds)?;
-    // Tokens of locks must be higher than any that clients have seen.
-    let version = manifest.version_at(system_clock()()).to_string();
-    let raise = ["QUORATE", "BACKUP", "RAISE", &version];
-    let raised = client.command(&raise, false).await;
-    raised.map_err(|e| e.to_string())?;
+    raise_versions(&client, manifest).await?;
     let how = How {
         existing: match (options.replace, options.merge) {
             (true, _) => Existing::Replace,
@@ -136,37 +134,43 @@ async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Re
     };
     let name = name(manifest, rewinds);
     let values = manifest.settings.as_ref().filter(|_| !options.no_settings);
-    let settings = values.map(|values| Settings {
-        client: &client,
-        values,
-    });
-    let prepare = async || {
-        OptionFuture::from(settings.as_ref().map(Settings::prepare))
-            .await
-            .unwrap_or(Ok(()))
-    };
+    let settings = Settings::plan(&client, values).await?;
+    let lines = manifest.users.as_deref().filter(|_| !options.no_users);
+    let users = Users::plan(&client, lines.unwrap_or_default(), options.users).await?;
     let before = memories(nodes, &addresses).await;
     let code = carry_out(&options.nodes, nodes, how, async |job: &import::Job<'_>| {
-        import::from_backup(&name, &files, job, prepare).await
+        import::from_backup(&name, &files, job, async || settings.lift_memory_limit().await).await
     });
     let code = Box::pin(code).await;
     let after = memories(nodes, &addresses).await;
-    let mut code = check_memory(code, &before, &after)?;
-    if let Some(settings) = settings {
-        if !settings
-            .restore(after.values().map(|memory| memory.used).max().unwrap_or(0))
-            .await?
-        {
-            code = ExitCode::from(LEFT_OUT);
+    let mut code = match check_memory(code, &before, &after) {
+        Ok(code) => code,
+        Err(why) => {
+            settings.give_up().await;
+            return Err(why);
         }
-        if options.replace {
-            settings.remove_others().await?;
-        }
+    };
+    let used = after.values().map(|memory| memory.used).max();
+    if !settings.restore(used.unwrap_or(0)).await? {
+        code = ExitCode::from(LEFT_OUT);
     }
-    if let Some(users) = manifest.users.as_ref().filter(|_| !options.no_users) {
-        restore_users(&client, users, options.replace).await?;
-    }
+    users.restore(&client).await?;
     Ok(code)
+}
+
+/// Lets new tokens of locks be higher than any that clients have seen.
+async fn raise_versions(client: &Client, manifest: &Manifest) -> Result<(), String> {
+    // The backup's own cluster has gone on from there. A jump would take it beyond the bounds that follow from its other backups.
+    if is_cluster(client, &manifest.cluster).await {
+        return Ok(());
+    }
+    let version = manifest.version_at(system_clock()()).to_string();
+    let raise = ["QUORATE", "BACKUP", "RAISE", &version];
+    client
+        .command(&raise, false)
+        .await
+        .map(drop)
+        .map_err(|e| e.to_string())
 }
 
 /// Fails if the cluster had too little memory for the keys. `code` is how their restore has ended.

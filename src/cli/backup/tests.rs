@@ -78,11 +78,17 @@ fn the_newest_backup_in_a_directory_is_found() {
 #[test]
 fn versions_after_a_restore_are_higher_than_those_that_the_cluster_gave_after_the_backup() {
     let manifest = manifest("ab", 1);
-    assert_eq!(manifest.version_at(manifest.time), manifest.version);
     // Twelve hours with 5000 log entries a second.
     let last = manifest.version + 12 * 3600 * 5000;
     assert!(manifest.version_at(manifest.time + DAY / 2) > last);
-    assert_eq!(manifest.version_at(0), manifest.version, "a clock is behind");
+    assert!(
+        manifest.version_at(manifest.time - DAY) > last,
+        "a clock is wrong"
+    );
+    assert!(
+        manifest.version_at(manifest.time - 1000) > manifest.version + 60 * 5000,
+        "a clock is behind"
+    );
     assert!(manifest.version_at(manifest.time + 4000 * DAY) < 1 << 37);
 }
 

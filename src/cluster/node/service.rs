@@ -132,6 +132,7 @@ impl NodeState {
                 Some(self.settings.stored()).filter(|stored| stored.version() > *known),
             ),
             PeerRequest::ClusterState => PeerReply::ClusterState(Box::new(self.cluster_state(router))),
+            PeerRequest::LastEntries => PeerReply::LastEntries(self.last_entries.lock().clone()),
             PeerRequest::Archiving { node, groups } => {
                 self.coverage.hear(*node, groups);
                 PeerReply::LogEnds(self.leader_watch.log_ends(groups))

@@ -43,6 +43,7 @@ use quorate_config::{Config, SharedSettings};
 use quorate_host::tls::Credentials;
 use quorate_host::{BoxFuture, LookAtMemory};
 use quorate_raft::{Clocks, Group};
+use quorate_ring::recovery::LastEntries;
 
 /// Begins or ends a pause of a node's clients. The future ends when the requests that were running have.
 pub(crate) type Pauser = Box<dyn Fn(Option<ClientPause>) -> BoxFuture<'static, ()> + Send + Sync>;
@@ -123,6 +124,8 @@ pub(crate) struct NodeState {
     pub coverage: Coverage,
     /// What the repair after `quorate recover` waits for. `None`: there is none under way.
     pub repair: Arc<watch::Sender<Option<String>>>,
+    /// Where the logs of this node's shards ended at that recovery.
+    pub last_entries: Arc<Mutex<LastEntries>>,
     /// The groups whose replicas here have not started yet (`start/late.rs`).
     pub late: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Copies of shards, for backups.
@@ -196,6 +199,7 @@ impl NodeState {
             users,
             coverage: Coverage::default(),
             repair: Arc::default(),
+            last_entries: Arc::default(),
             late: Arc::default(),
             copies: Copies::default(),
             activity: Arc::default(),

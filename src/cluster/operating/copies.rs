@@ -92,10 +92,12 @@ impl Copies {
             }
             CopyRequest::Part { id, from }
             | CopyRequest::ValkeyPart { id, from }
+            | CopyRequest::BackupPart { id, from }
             | CopyRequest::NativePart { id, from } => {
                 let dialect = match request {
                     CopyRequest::ValkeyPart { .. } => Dialect::Valkey,
                     CopyRequest::NativePart { .. } => Dialect::Quorate,
+                    CopyRequest::BackupPart { .. } => Dialect::Backup,
                     _ => Dialect::Redis,
                 };
                 let part = self.part((id, shard), from, dialect);

@@ -41,6 +41,7 @@ struct Inner {
     are_set: AtomicBool,
     has_feeds: AtomicBool,
     has_redis_replicas: AtomicBool,
+    is_standby: AtomicBool,
     begun: Instant,
     /// The end of the time in which the node relies on its users, in milliseconds after `begun`.
     until: AtomicU64,
@@ -58,6 +59,7 @@ impl Default for KnownUsers {
                 are_set: AtomicBool::new(false),
                 has_feeds: AtomicBool::new(false),
                 has_redis_replicas: AtomicBool::new(false),
+                is_standby: AtomicBool::new(false),
                 begun: Instant::now(),
                 until: AtomicU64::new(0),
                 enforced: watch::Sender::new(None),
@@ -87,6 +89,18 @@ impl KnownUsers {
     #[must_use]
     pub fn are_set(&self) -> bool {
         self.inner.are_set.load(Ordering::Acquire)
+    }
+
+    /// See [`Users::is_standby`]. Costs one atomic load.
+    #[must_use]
+    pub fn is_standby(&self) -> bool {
+        self.inner.is_standby.load(Ordering::Acquire)
+    }
+
+    /// Whether there may be requests that a client may not run.
+    #[must_use]
+    pub fn may_restrict(&self) -> bool {
+        self.are_set() || self.is_standby()
     }
 
     /// Whether change feeds are registered. Costs one atomic load.
@@ -119,6 +133,7 @@ impl KnownUsers {
                     .store(known.all_feeds().next().is_some(), Ordering::Release);
                 let for_redis = known.all_feeds().any(|filter| filter.is_for_redis());
                 self.inner.has_redis_replicas.store(for_redis, Ordering::Release);
+                self.inner.is_standby.store(known.is_standby(), Ordering::Release);
                 // Last, because the node may rely on the users as soon as their version shows.
                 self.inner.version.store(known.version(), Ordering::Release);
             }

@@ -37,6 +37,7 @@ use quorate_machine::{
     Rank, RankedMessages, Read, Request, Response, Rules, Seen, SlotState, Vote,
 };
 use quorate_raft::{DiskLevel, GroupError, SlowStep};
+use quorate_ring::recovery::LastEntries;
 use quorate_ring::relief::Load;
 use quorate_ring::sharding::Capacity;
 use quorate_txn::{Answer, Forwarded, Outcome, Txn};
@@ -212,6 +213,8 @@ pub enum PeerRequest {
     Activity(ActivityRequest),
     /// Shard, any replica: the mark of an import, as that replica has it.
     ImportMark,
+    /// Any node: where the logs of its shards ended at `quorate recover`.
+    LastEntries,
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -371,6 +374,7 @@ pub enum PeerReply {
     WhyLeading(String),
     Activity(ActivityReply),
     ImportMark(Option<Bytes>),
+    LastEntries(LastEntries),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -572,6 +576,17 @@ mod tests {
                 bytes
             );
         }
+    }
+
+    #[test]
+    fn requests_for_recoveries_and_backups_of_wire_version_21_keep_their_bytes() {
+        let (id, from) = (7, quorate_machine::PartStart::default());
+        let part = codec::encode(&CopyRequest::BackupPart { id, from });
+        assert_eq!(part.expect("it can be encoded"), [6, 7, 0, 0, 0, 0]);
+        assert_eq!(
+            codec::encode(&PeerRequest::LastEntries).expect("it can be encoded"),
+            [63]
+        );
     }
 
     #[test]

@@ -220,6 +220,8 @@ pub enum CopyRequest {
     ValkeyPart { id: u64, from: PartStart },
     /// As `Part`, in the native form.
     NativePart { id: u64, from: PartStart },
+    /// As `Part`, for a file that no changes follow.
+    BackupPart { id: u64, from: PartStart },
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -24,6 +24,7 @@ impl PeerRequest {
             PeerRequest::Read(read) => since_of_read(read),
             PeerRequest::Copy(request) => since_of_copy(request),
             PeerRequest::PubSub(request) => since_of_pub_sub(request),
+            PeerRequest::LastEntries => 21,
             PeerRequest::IsNumberAhead(_)
             | PeerRequest::Turn { .. }
             | PeerRequest::Disputed(_)
@@ -93,6 +94,7 @@ impl PeerRequest {
 /// See [`PeerRequest::since`].
 fn since_of_copy(request: &CopyRequest) -> u32 {
     match request {
+        CopyRequest::BackupPart { .. } => 21,
         CopyRequest::NativePart { .. } => 19,
         CopyRequest::ValkeyPart { .. } => 18,
         _ => 16,

@@ -142,6 +142,8 @@ pub(crate) struct Login {
     proof: Proof,
     /// Whether the client has to authenticate before anything else.
     pub is_stranger: bool,
+    /// Whether the client has said that it is an import, which may write to a standby.
+    pub is_importer: bool,
     /// Set at the first request, if the user has limits.
     pub(super) place: Option<Arc<ConnectionPermit>>,
 }
@@ -173,6 +175,7 @@ impl Login {
             version: accounts.version,
             proof: if asks { Proof::Missing } else { Proof::NotAsked },
             is_stranger: asks,
+            is_importer: false,
             place: None,
         }
     }
@@ -194,6 +197,7 @@ impl Login {
             version: accounts.version,
             proof: Proof::Shown,
             is_stranger: false,
+            is_importer: false,
             place: None,
         }
     }
@@ -201,6 +205,12 @@ impl Login {
     #[must_use]
     pub(crate) fn version(&self) -> u64 {
         self.version
+    }
+
+    /// Whether the client may write nothing, because the cluster is a standby.
+    #[must_use]
+    pub(crate) fn is_read_only(&self, known: &KnownUsers) -> bool {
+        known.is_standby() && !self.is_importer
     }
 
     /// Lets the login outlast later changes of the password.

@@ -14,9 +14,13 @@ use super::refusals::{Context, Refusal, Refusals, kept};
 use crate::catalogue::facts::{self, Fact};
 use quorate_base::Reply;
 use quorate_cluster::KnownUsers;
+use quorate_machine::commands::Category;
 use quorate_machine::gateway_commands::{CutOff, Tag};
 
 const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cannot confirm that its ACL users are current. The command was not executed";
+
+/// Begins as in Redis, since libraries look for that.
+const READ_ONLY: &str = "READONLY You can't write against a read only replica. This cluster is a standby until the switch, or until `quorate import --promote`";
 
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +34,8 @@ pub(crate) enum Refused {
     /// The user has reached one of its limits.
     Limited(Limited),
     Denied(Denied),
+    /// The request may write, and the cluster is a standby.
+    ReadOnly,
 }
 
 impl Refused {
@@ -54,6 +60,7 @@ impl Refused {
                     "NOAUTH the user of this connection was removed or has another password. Connect again",
                 );
             }
+            Refused::ReadOnly => return Reply::err(READ_ONLY),
             Refused::Unsure => return Reply::err(UNSURE),
             Refused::Stranger => return Reply::err("NOAUTH Authentication required."),
             Refused::Limited(limited) => return Reply::err(limited.to_string()),
@@ -186,10 +193,15 @@ impl Doors {
         if login.is_stranger && !is_login() {
             return Err(Refused::Stranger);
         }
-        if login.account.is_unrestricted {
-            return Ok(());
+        if !login.account.is_unrestricted {
+            login.account.user.check(request).map_err(Refused::Denied)?;
         }
-        login.account.user.check(request).map_err(Refused::Denied)
+        // Scripts are not in this category: each of their commands comes here.
+        let writes = |fact: &Fact| fact.is_in(Category::Write as usize);
+        if login.is_read_only(known) && facts::called(request).is_some_and(writes) {
+            return Err(Refused::ReadOnly);
+        }
+        Ok(())
     }
 
     /// The login of the user with this name, for a script whose client has logged in at another node.

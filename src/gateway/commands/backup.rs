@@ -1,15 +1,22 @@
-//! `QUORATE BACKUP`: what `quorate backup` and `quorate restore` need besides `SYNC`, which sends the copied shards.
+//! `QUORATE BACKUP`: what `quorate backup`, `restore` and `import` need besides `SYNC`, which sends the copied shards.
 
 use bytes::Bytes;
 use serde_json::json;
 
 use super::export::{copy_with_positions, name_of, named};
 use super::nodes::parse_cluster_id;
+use crate::access::accounts::Login;
 use quorate_base::{Reply, Result, database};
 use quorate_cluster::{CopiedShard, Node};
 
-pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
+pub(crate) async fn backup(node: &Node, login: &mut Login, args: &[Bytes]) -> Reply {
     match args {
+        [word] if word.eq_ignore_ascii_case(b"importer") => {
+            login.is_importer = true;
+            Reply::ok()
+        }
+        [word, answer] if word.eq_ignore_ascii_case(b"standby") => standby(node, answer).await,
+        [word] if word.eq_ignore_ascii_case(b"users") => users(node).await,
         [word] if word.eq_ignore_ascii_case(b"begin") => {
             let begun = begin(node).await;
             begun.map_or_else(
@@ -46,9 +53,7 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             raised.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
         [word, id, answer] if word.eq_ignore_ascii_case(b"replaces") => {
-            let is_replaced = answer.eq_ignore_ascii_case(b"yes");
-            let Some(id) = parse_cluster_id(id).filter(|_| is_replaced || answer.eq_ignore_ascii_case(b"no"))
-            else {
+            let Some((id, is_replaced)) = parse_cluster_id(id).zip(is_yes(answer)) else {
                 return Reply::err(
                     "ERR BACKUP REPLACES needs the 32 hex digits of a cluster's id, and YES or NO",
                 );
@@ -57,9 +62,30 @@ pub(crate) async fn backup(node: &Node, args: &[Bytes]) -> Reply {
             noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
         }
         _ => Reply::err(
-            "ERR try QUORATE BACKUP BEGIN, KEEP name …, END name …, DONE time, RAISE version or REPLACES id YES|NO",
+            "ERR try QUORATE BACKUP BEGIN, KEEP name …, END name …, DONE time, RAISE version, REPLACES id YES|NO, STANDBY YES|NO, IMPORTER or USERS",
         ),
     }
+}
+
+async fn standby(node: &Node, answer: &[u8]) -> Reply {
+    let Some(is_standby) = is_yes(answer) else {
+        return Reply::err("ERR BACKUP STANDBY needs YES or NO");
+    };
+    let set = node.cluster_users().set_standby(is_standby).await;
+    set.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+}
+
+/// Replies whether the cluster has ever had users of its own. `ACL LIST` doesn't show those that were deleted.
+async fn users(node: &Node) -> Reply {
+    match node.cluster_users().newest_users().await {
+        Ok(users) => Reply::Int(users.are_set().into()),
+        Err(error) => Reply::err(error.to_string()),
+    }
+}
+
+fn is_yes(answer: &[u8]) -> Option<bool> {
+    let is_yes = answer.eq_ignore_ascii_case(b"yes");
+    (is_yes || answer.eq_ignore_ascii_case(b"no")).then_some(is_yes)
 }
 
 fn number(text: &[u8]) -> Option<u64> {

@@ -17,7 +17,7 @@ use crate::connections::output::STALL;
 use quorate_base::Result;
 use quorate_base::database::{name_of as name_of_key, split};
 use quorate_cluster::{ClusterCopy, CopiedShard, Node};
-use quorate_machine::rdb::file::{Dialect, FEED_FACT, FileWriter};
+use quorate_machine::rdb::file::{Dialect, FEED_FACT, FileWriter, UNEVEN_FACT, VERSION_FACT};
 use quorate_machine::values::stream::Id;
 use quorate_machine::{Libraries, PartStart};
 
@@ -49,6 +49,8 @@ pub(crate) struct Export {
     /// The id of the copy, if it is of one moment.
     pub cut: Option<u64>,
     positions: Vec<Position>,
+    /// See [`VERSION_FACT`].
+    version: Option<String>,
     pub dialect: Dialect,
 }
 
@@ -101,6 +103,7 @@ impl Export {
             is_owner: false,
             cut: None,
             positions: Vec::new(),
+            version: None,
             dialect: Dialect::Redis,
         };
         match content {
@@ -118,6 +121,8 @@ impl Export {
                 };
                 export.copied = copy.copied().collect();
                 export.is_owner = true;
+                let version = copy.shards.values().map(|facts| facts.version).max();
+                export.version = version.map(|version| format!("{version} {}", node.now()));
                 for (&database, &keys) in copy.shards.values().flat_map(|facts| &facts.keys) {
                     *export.keys.entry(database).or_default() += keys;
                 }
@@ -135,9 +140,15 @@ impl Export {
     /// A node with a copy is away for long, or a value can't be written. The file is incomplete then.
     pub(crate) async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
         let mut file = FileWriter::begin_for(node.now(), self.dialect);
+        if self.is_owner && self.cut.is_none() {
+            file.fact(UNEVEN_FACT, b"1");
+        }
         for (key, id) in &self.positions {
             let before = format!("{id} {} ", split(key).0);
             file.fact(FEED_FACT, &[before.as_bytes(), &name_of_key(key)].concat());
+        }
+        if let Some(version) = &self.version {
+            file.fact(VERSION_FACT, version.as_bytes());
         }
         for library in self.libraries.iter() {
             file.library(&library.code);

@@ -118,7 +118,8 @@ impl Session {
             .map(|frame| frame.opcode)
             .filter(|opcode| matches!(*opcode, SASL_LIST | SASL_AUTH | SASL_STEP));
         let known = self.node.users();
-        if !known.may_be_outdated() && !known.are_set() {
+        let is_read_only = known.is_standby() && request.commands.iter().any(Command::is_write);
+        if !known.may_be_outdated() && !known.are_set() && (sasl.is_some() || !is_read_only) {
             self.login.confirm();
             // As in a memcached without passwords.
             return sasl.map_or(request, |_| Request::text(UNKNOWN_COMMAND).framed(frame));
@@ -140,7 +141,7 @@ impl Session {
             Refused::Stranger => UNAUTHENTICATED.to_owned(),
             refused => {
                 self.closing |= refused.is_last();
-                let kind = if refused == Refused::Unsure {
+                let kind = if matches!(refused, Refused::Unsure | Refused::ReadOnly) {
                     "SERVER"
                 } else {
                     "CLIENT"
@@ -159,7 +160,10 @@ impl Session {
         let doors = &self.shared.doors;
         let all = as_redis(request);
         for words in &all {
-            if let Err(refused) = doors.check(self.node.users(), &mut self.login, words) {
+            if let Err(refused) = doors.check(self.node.users(), &mut self.login, words)
+                // `mg` needs the right to `GETEX`, but mostly only reads. If it has to write, it is refused then.
+                && (refused != Refused::ReadOnly || request.commands.iter().any(Command::is_write))
+            {
                 if let Some(refusal) = refused.logged(&self.login, Context::TopLevel) {
                     doors.refusals.note(refusal, self.client.describe());
                 }

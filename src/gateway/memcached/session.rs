@@ -14,6 +14,7 @@ use super::request::{Form, Kind, Request, writing};
 use super::stats::{self, Counter, Stats};
 use super::{binary, text};
 use crate::access::accounts::Login;
+use crate::access::doors::Refused;
 use crate::burst::{self, Item, Order, Rest};
 use crate::connections::clients::Client;
 use crate::connections::hang_up::HangUp;
@@ -342,6 +343,10 @@ impl Session {
     /// Runs an `mg` again that has found something to write.
     async fn run_again_as_write(&mut self, look: &Look, reply: &mut Reply) {
         if self.shared.pause.is_on() && !self.pass(true).await {
+            return;
+        }
+        if self.login.is_read_only(self.node.users()) {
+            *reply = Refused::ReadOnly.reply();
             return;
         }
         let mut items = items(&self.node, vec![writing(look)]).collect();

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::begun::Begun;
 use super::multi::{Multi, Queued};
 use super::numbered;
 use super::requests::Session;
@@ -127,7 +128,10 @@ impl Session {
 
     fn admit(&mut self, request: &[Bytes], context: Context) -> Result<(), Refused> {
         let doors = &self.shared.doors;
-        let checked = doors.check(self.node.users(), &mut self.state.login, request);
+        let mut checked = doors.check(self.node.users(), &mut self.state.login, request);
+        if self.state.login.is_read_only(self.node.users()) && self.commits_earlier_writes(request) {
+            checked = checked.and(Err(Refused::ReadOnly));
+        }
         if let Err(refused) = &checked {
             if *refused == Refused::Gone {
                 self.replies.close();
@@ -137,6 +141,15 @@ impl Session {
             }
         }
         checked
+    }
+
+    /// Whether a request ends a transaction that may have got writes before the cluster became a standby.
+    fn commits_earlier_writes(&self, request: &[Bytes]) -> bool {
+        let is = |name: &str| request[0].eq_ignore_ascii_case(name.as_bytes());
+        let is_unchecked =
+            |multi: &Multi| multi.users_version != self.state.login.version() && multi.may_write();
+        is("exec") && self.transaction.multi().is_some_and(is_unchecked)
+            || is("commit") && self.transaction.begun().is_some_and(Begun::has_effects)
     }
 
     /// Checks that the client may run or queue a request.
@@ -222,7 +235,7 @@ impl Session {
     pub(super) fn keep_blocked(&mut self, request: &[Bytes]) {
         // Copied, because slices would keep the whole input buffer in memory.
         let copied = || request.iter().map(|arg| Bytes::copy_from_slice(arg)).collect();
-        self.blocked = self.node.users().are_set().then(copied);
+        self.blocked = self.node.users().may_restrict().then(copied);
     }
 
     /// Checks a blocked request again, before each time that it runs.
@@ -230,10 +243,15 @@ impl Session {
     /// # Errors
     /// The reply if the client may not run it any more.
     pub(super) fn permit_again(&mut self) -> Result<(), Reply> {
-        if !self.node.users().are_set() {
+        if !self.node.users().may_restrict() {
             return Ok(());
         }
         let Some(request) = self.blocked.take() else {
+            if self.state.login.is_read_only(self.node.users()) {
+                return Err(Reply::err(
+                    "UNBLOCKED force unblock from blocking operation, the cluster has become a standby",
+                ));
+            }
             if self.is_unrestricted() {
                 return Ok(());
             }
@@ -253,7 +271,7 @@ impl Session {
     #[must_use]
     pub(super) fn guard(&self) -> Option<Guard> {
         let users = self.node.users().clone();
-        if !users.are_set() {
+        if !users.are_set() && !self.state.login.is_read_only(&users) {
             return None;
         }
         let (shared, client) = (Arc::clone(&self.shared), Arc::clone(&self.client));

@@ -59,6 +59,8 @@ pub(crate) struct Multi {
     pub audited: Vec<Entry>,
     /// The queued requests, for a check at `EXEC`. `None`: everybody may do everything.
     pub requests: Option<Vec<Vec<Bytes>>>,
+    /// The version of the users at `MULTI`.
+    pub users_version: u64,
 }
 
 impl Multi {
@@ -70,6 +72,7 @@ impl Multi {
             no_database: state.no_database,
             large,
             requests: (state.login.version() > 0).then(Vec::new),
+            users_version: state.login.version(),
             queue: Vec::new(),
             bytes: 0,
             room: None,

@@ -221,5 +221,14 @@ pub(super) async fn quorate(session: &mut Session, call: Call<'_>) -> Reply {
         transaction,
         ..
     } = session;
-    super::quorate::quorate(node, context, shared, &state.login, order, transaction, call.args).await
+    super::quorate::quorate(
+        node,
+        context,
+        shared,
+        &mut state.login,
+        order,
+        transaction,
+        call.args,
+    )
+    .await
 }

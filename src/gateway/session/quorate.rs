@@ -21,12 +21,12 @@ pub(super) async fn quorate(
     node: &Node,
     context: &Context,
     shared: &Shared,
-    login: &Login,
+    login: &mut Login,
     order: &mut Order,
     transaction: &mut Transaction,
     args: &[Bytes],
 ) -> Reply {
-    let viewer = Viewer { node, shared, login };
+    let viewer = |login| Viewer { node, shared, login };
     match args {
         [sub] if sub.eq_ignore_ascii_case(b"status") => {
             match serde_json::to_vec(&status::status(node, shared)) {
@@ -39,9 +39,11 @@ pub(super) async fn quorate(
             slow::slowlog(node, &shared.slowlog, rest).await
         }
         [sub] if sub.eq_ignore_ascii_case(b"hotkeys") => hot_keys::hot_keys(&shared.hot_keys, node),
-        [sub] if sub.eq_ignore_ascii_case(b"bigkeys") => Box::pin(viewer.keys()).await,
-        [sub] if sub.eq_ignore_ascii_case(b"clients") => Box::pin(viewer.clients()).await,
-        [sub] | [sub, _] if sub.eq_ignore_ascii_case(b"events") => Box::pin(viewer.events(args.get(1))).await,
+        [sub] if sub.eq_ignore_ascii_case(b"bigkeys") => Box::pin(viewer(login).keys()).await,
+        [sub] if sub.eq_ignore_ascii_case(b"clients") => Box::pin(viewer(login).clients()).await,
+        [sub] | [sub, _] if sub.eq_ignore_ascii_case(b"events") => {
+            Box::pin(viewer(login).events(args.get(1))).await
+        }
         [sub] if sub.eq_ignore_ascii_case(b"nodes") => nodes::nodes(node).await,
         [sub] if sub.eq_ignore_ascii_case(b"leaders") => Box::pin(nodes::leaders(node)).await,
         [sub] if sub.eq_ignore_ascii_case(b"routes") => nodes::routes(node),
@@ -55,7 +57,9 @@ pub(super) async fn quorate(
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"shards") => {
             Box::pin(shards::shards(node, context, rest)).await
         }
-        [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"backup") => Box::pin(backup::backup(node, rest)).await,
+        [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"backup") => {
+            Box::pin(backup::backup(node, login, rest)).await
+        }
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"settings") => {
             Box::pin(config::stored(node, context, rest)).await
         }

@@ -112,7 +112,7 @@ impl Replica {
     fn stream_key(&self) -> Bytes {
         match self.dialect {
             Dialect::Quorate => standby_key(),
-            Dialect::Redis | Dialect::Valkey => replication_key(),
+            Dialect::Redis | Dialect::Valkey | Dialect::Backup => replication_key(),
         }
     }
 
@@ -125,9 +125,11 @@ impl Replica {
         let follows = !self.wants_only_file && self.content == Content::All && node.feeds().knows_feeds();
         if !follows {
             let mut export = Export::prepare(node, self.content).await?;
-            if is_native {
-                export.dialect = Dialect::Quorate;
-            }
+            export.dialect = if is_native {
+                Dialect::Quorate
+            } else {
+                Dialect::Backup
+            };
             self.due = Some(Box::new(export));
             return Ok(format!("FULLRESYNC {} 0", random_mark()));
         }

@@ -122,6 +122,22 @@ impl Authority {
         self.issue(params(name, Vec::new(), now, ISSUED_DAYS)?, uses)
     }
 
+    /// Whether a certificate (PEM) names this authority as its issuer, or the one that this is replacing. It checks no signature.
+    #[must_use]
+    pub fn has_issued(&self, certificate: &[u8]) -> bool {
+        let Ok(issued) = CertificateDer::from_pem_slice(certificate) else {
+            return false;
+        };
+        let is_issuer =
+            |own: CertificateDer<'_>| match (parse_x509_certificate(&own), parse_x509_certificate(&issued)) {
+                (Ok((_, own)), Ok((_, issued))) => own.subject().as_raw() == issued.issuer().as_raw(),
+                _ => false,
+            };
+        CertificateDer::pem_slice_iter(self.certificate.as_bytes())
+            .flatten()
+            .any(is_issuer)
+    }
+
     fn issue(
         &self,
         mut params: CertificateParams,

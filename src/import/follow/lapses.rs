@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::changes::Change;
 use crate::base::Millis;
 
-/// Later expiries aren't remembered, to save memory: the switch comes before them.
+/// Later expiries aren't remembered, to save memory: the switch usually comes before them.
 const HORIZON_MS: Millis = 3_600_000;
 /// By how much the cluster's clock may be ahead of the import's.
 const SKEW_MS: Millis = 1000;
@@ -20,6 +20,8 @@ const SKEW_MS: Millis = 1000;
 pub(crate) struct Lapses {
     /// When keys expire in the cluster, by a hash of database and name.
     due: HashMap<u64, Millis>,
+    /// The first expiry that isn't in `due`. Once that has passed, any key that isn't there may have lapsed.
+    forgotten_from: Option<Millis>,
     /// Keys that may be wrong.
     pub late: BTreeSet<(u16, Bytes)>,
 }
@@ -34,6 +36,7 @@ impl Lapses {
             self.due.insert(hash(database, key), at);
         } else {
             self.due.remove(&hash(database, key));
+            self.forgotten_from = Some(self.forgotten_from.map_or(at, |first| first.min(at)));
         }
     }
 
@@ -51,8 +54,10 @@ impl Lapses {
         let passes_on = change.is_any(&["RENAME", "RENAMENX", "COPY", "MOVE"]);
         let is_late = |&(database, key): &(u16, &Bytes)| {
             let due = self.due.get(&hash(database, key));
-            due.is_some_and(|&at| passes_on || at <= now + SKEW_MS)
-                || self.late.contains(&(database, key.clone()))
+            let is_over = |&at: &Millis| at <= now + SKEW_MS;
+            due.map_or(self.forgotten_from.as_ref().is_some_and(is_over), |at| {
+                passes_on || is_over(at)
+            }) || self.late.contains(&(database, key.clone()))
         };
         if keys.iter().any(is_late) {
             let names = keys
@@ -102,6 +107,9 @@ mod tests {
             (6000, "SUNIONSTORE c b", "bc"),
             (6000, "DEL b", "c"),
             (6000, "RENAME a d", "acd"),
+            (6000, "SET e 1 PXAT 4000000", "acd"),
+            (3_000_000, "INCR e", "acd"),
+            (4_000_000, "PEXPIREAT e 9000000", "acde"),
         ] {
             let command = command(&line.split(' ').collect::<Vec<_>>());
             lapses.applied(&Change { database: 0, command }, now);

@@ -4,7 +4,7 @@
 //! ```text
 //!  REDIS0010 ─ facts about the server ─ libraries of functions ─┬─ number of a database ─ keys ─┬─ end ─ checksum
 //!                                                               └───────────────◀───────────────┘
-//!  a key: (when it expires) (how it was used) type name value
+//!  a key: (what only Quorate has) (when it expires) (how it was used) type name value
 //! ```
 
 mod foreign;
@@ -19,7 +19,8 @@ use bytes::Bytes;
 
 use crate::base::Millis;
 use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
-use crate::machine::rdb::{self, form, trailer};
+use crate::machine::rdb::file::VERSION_FACT;
+use crate::machine::rdb::{self, EXTRAS_FACT, form, trailer};
 pub use foreign::for_restore;
 use input::{Input, damaged};
 
@@ -63,6 +64,8 @@ pub struct Facts {
     pub is_of_cluster: bool,
     /// A hash has fields that expire.
     pub has_expiring_fields: bool,
+    /// The highest version in the Quorate cluster that has written it, and when it had that.
+    pub version: Option<(u64, Millis)>,
 }
 
 /// A key of a server that is imported.
@@ -107,32 +110,47 @@ pub struct Key<'a> {
     pub form: u8,
     /// What the file has of the value, or why the cluster can't take it. Empty if it wasn't wanted.
     pub value: Result<Cow<'a, [u8]>, String>,
+    /// See [`EXTRAS_FACT`].
+    extras: Option<Vec<u8>>,
     is_valkey: bool,
 }
 
 impl Key<'_> {
-    /// The value, if it is a string of at most `most` bytes.
+    /// The value, if it is a plain string of at most `most` bytes.
     #[must_use]
     pub fn string(&self, most: usize) -> Option<Cow<'_, [u8]>> {
-        let is_short = |stored: &&[u8]| self.form == form::STRING && stored.len() <= most;
+        let is_short =
+            |stored: &&[u8]| self.form == form::STRING && self.extras.is_none() && stored.len() <= most;
         let string = rdb::string(self.value.as_deref().ok().filter(is_short)?).ok()?;
         (string.len() <= most).then_some(string)
+    }
+
+    /// Whether [`Key::into_entry`] may have to decode the value.
+    #[must_use]
+    pub fn has_extras(&self) -> bool {
+        self.extras.is_some()
     }
 
     #[must_use]
     pub fn into_entry(self) -> Entry {
         let payload = |value: Cow<'_, [u8]>| {
             if value.is_empty() {
-                return Bytes::new();
+                return Ok(Bytes::new());
             }
             let converted = foreign::converted(self.form, &value, self.is_valkey);
-            converted.unwrap_or_else(|| payload(self.form, value))
+            let plain = converted.unwrap_or_else(|| payload(self.form, value));
+            match &self.extras {
+                Some(extras) => rdb::with_extras(&plain, extras)
+                    .map(Bytes::from)
+                    .map_err(|why| why.to_string()),
+                None => Ok(plain),
+            }
         };
         Entry {
             database: self.database,
             key: Bytes::copy_from_slice(self.name),
             expires: self.expires,
-            payload: self.value.map(payload),
+            payload: self.value.and_then(payload),
         }
     }
 }
@@ -232,7 +250,12 @@ impl<R: Read> Dump<R> {
         let item = self.read(wanted);
         let item = item.map_err(|e| io::Error::new(e.kind(), format!("byte {}: {e}", self.input.position())));
         Ok(match item? {
-            Item::Key(Passed { form, expires, bytes }) => {
+            Item::Key(Passed {
+                form,
+                expires,
+                bytes,
+                extras,
+            }) => {
                 let value = self.input.kept();
                 Item::Key(Key {
                     database: self.database,
@@ -240,6 +263,7 @@ impl<R: Read> Dump<R> {
                     expires,
                     form,
                     value: refusal(form, &value, bytes).map_or(Ok(value), Err),
+                    extras,
                     is_valkey: self.is_valkey,
                 })
             }
@@ -250,7 +274,7 @@ impl<R: Read> Dump<R> {
 
     fn read(&mut self, wanted: impl Fn(&[u8]) -> bool) -> io::Result<Item<Passed>> {
         let input = &mut self.input;
-        let mut expires = 0;
+        let (mut expires, mut extras) = (0, None);
         loop {
             match input.byte()? {
                 code::EXPIRES_MS => expires = u64::from_le_bytes(input.array()?),
@@ -279,7 +303,7 @@ impl<R: Read> Dump<R> {
                     input.number()?;
                     input.number()?;
                 }
-                code::FACT => self.facts.read(input)?,
+                code::FACT => extras = self.facts.read(input)?,
                 code::MODULE_FACTS => values::module(input)?,
                 code::LIBRARY => {
                     input.keep();
@@ -297,7 +321,12 @@ impl<R: Read> Dump<R> {
                     }
                     values::skip(input, form, self.is_valkey)?;
                     let bytes = input.position() - begin;
-                    return Ok(Item::Key(Passed { form, expires, bytes }));
+                    return Ok(Item::Key(Passed {
+                        form,
+                        expires,
+                        bytes,
+                        extras,
+                    }));
                 }
             }
         }
@@ -328,8 +357,8 @@ impl<R: Read> Dump<R> {
 }
 
 impl Facts {
-    /// Reads a name and a value.
-    fn read<R: Read>(&mut self, input: &mut Input<R>) -> io::Result<()> {
+    /// Reads a name and a value. Returns the value if it is about the next key.
+    fn read<R: Read>(&mut self, input: &mut Input<R>) -> io::Result<Option<Vec<u8>>> {
         let (mut name, mut value) = (Vec::new(), Vec::new());
         input.name(&mut name)?;
         input.name(&mut value)?;
@@ -337,9 +366,16 @@ impl Facts {
             b"repl-stream-db" => self.selected = String::from_utf8_lossy(&value).parse().unwrap_or(0),
             b"aof-base" => self.is_base = value == b"1",
             b"slot-info" => self.is_of_cluster = true,
+            name if name == EXTRAS_FACT.as_bytes() => return Ok(Some(value)),
+            name if name == VERSION_FACT.as_bytes() => {
+                let text = String::from_utf8_lossy(&value);
+                let numbers = text.split_once(' ');
+                self.version =
+                    numbers.and_then(|(version, time)| version.parse().ok().zip(time.parse().ok()));
+            }
             _ => {}
         }
-        Ok(())
+        Ok(None)
     }
 }
 
@@ -361,6 +397,7 @@ struct Passed {
     expires: Millis,
     /// The size of its value in the file.
     bytes: u64,
+    extras: Option<Vec<u8>>,
 }
 
 /// Why the cluster can't take a value of this type and size, if it can't.

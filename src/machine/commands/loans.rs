@@ -22,7 +22,7 @@ use smallvec::SmallVec;
 use super::transfer::{Side, Transfer};
 use super::{Command, Done, View, find, parse_plain};
 use crate::values::list::{self, End};
-use crate::values::{Kind, ValueRef};
+use crate::values::{Kind, Value, ValueRef, zset};
 use quorate_base::database::{LEDGERS, key_in, name_of, split};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
@@ -252,6 +252,40 @@ pub(super) fn ledger_of(key: &Bytes) -> Bytes {
 pub(crate) fn due(ledger: ValueRef<'_>) -> Option<Millis> {
     let (_, time) = id_and_time(&list::get(ledger, 0)?)?;
     (!mutant::is(Mutant::LoansNeverReclaimed)).then_some(time + LOAN_MS)
+}
+
+/// What a key would hold, and when it would expire, if the loans in its ledger returned that were made up to the time `until`. `None` if none
+/// would. This changes no state, so it is for copies.
+pub(crate) fn with_returned(
+    held: Option<(ValueRef<'_>, Option<Millis>)>,
+    ledger: ValueRef<'_>,
+    until: Millis,
+) -> Option<(Value, Option<Millis>)> {
+    let is_old = |entry: &[u8]| id_and_time(entry).is_some_and(|(_, time)| time <= until);
+    let entries = list::iter(ledger, End::Right).filter(|entry| is_old(entry));
+    let mut returned = None;
+    for loan in entries.filter_map(|entry| Loan::of_entry(&Bytes::copy_from_slice(&entry))) {
+        let kind = match loan.side {
+            Side::Left | Side::Right => Kind::List,
+            Side::Lowest | Side::Highest => Kind::Zset,
+        };
+        let (value, _) = returned.get_or_insert_with(|| match held {
+            Some((value, expires)) => (value.to_value(), expires),
+            None => (Value::empty(kind), loan.expires),
+        });
+        for (element, score) in &loan.elements {
+            match (loan.side, zset::Score::new(*score)) {
+                _ if value.kind() != Some(kind) => {}
+                (Side::Left, _) => list::push(value, End::Left, element),
+                (Side::Right, _) => list::push(value, End::Right, element),
+                (_, Ok(score)) if zset::score(value.view(), element).is_none() => {
+                    zset::insert(value, element, score);
+                }
+                _ => {}
+            }
+        }
+    }
+    returned
 }
 
 /// Ends the loans of a key that is deleted, even if they have left it empty.

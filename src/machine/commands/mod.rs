@@ -65,6 +65,7 @@ pub use copies::Copies;
 pub use declared::ReplySize;
 pub use expiry::{ExpireWhen, Expiry};
 pub use keys::{CopyCommand, ExpireCommand, TtlKind, choose_random_key, database, no_such_database};
+pub(crate) use loans::with_returned;
 pub use loans::{LOAN_MS, Lend, Loan, LoanStep};
 pub use memcached::Memcached;
 pub use object::asks_for_access;

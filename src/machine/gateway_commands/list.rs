@@ -408,7 +408,9 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
             UPGRADE FINALIZE makes an upgrade final; BACKUP BEGIN copies all shards at one moment for quorate backup, BACKUP KEEP says \
             that copies are still needed, BACKUP END frees copies, BACKUP DONE time records a complete backup, \
             BACKUP RAISE version gives later writes higher versions, \
-            BACKUP REPLACES id YES|NO says whether clients of another cluster may go on here; HALTED lists the \
+            BACKUP REPLACES id YES|NO says whether clients of another cluster may go on here, \
+            BACKUP STANDBY YES|NO whether this one refuses writes, BACKUP IMPORTER lets this connection write to a standby, \
+            BACKUP USERS tells whether the cluster has ever had users; HALTED lists the \
             replicas that don't start because a log entry keeps ending their nodes, SKIP group index skips that entry on all replicas, \
             RETRY group index applies it again." {
         handler: awaited(quorate),

@@ -15,14 +15,17 @@ use quorate_base::{Millis, Mutant, Reply, mutant};
 const COUNTER_BITS: u32 = 13;
 const _: () = assert!(ENTRY_LOCKS_MAX.normal() == 1 << COUNTER_BITS);
 
-/// A version that no key can exceed within `ms` after the highest one was `version`.
+/// A version that no key can have exceeded until `now`, if the highest one was `version` at the time `then`. Callers add to `now` by how much
+/// clocks may differ.
 #[must_use]
-pub fn version_within(version: u64, ms: Millis) -> u64 {
+pub fn version_bound(version: u64, then: Millis, now: Millis) -> u64 {
     /// A shard's versions rise by 1 with each log entry.
     const VERSIONS_PER_MS: u64 = 10;
     /// Longer times count as 100 days, since versions are limited, too.
     const MS_MAX: Millis = 100 * 86_400_000;
-    version.saturating_add(VERSIONS_PER_MS * ms.min(MS_MAX))
+    // If `then` is in the future, a clock was wrong, and any time may have passed.
+    let passed = now.checked_sub(then).unwrap_or(MS_MAX);
+    version.saturating_add(VERSIONS_PER_MS * passed.min(MS_MAX))
 }
 
 /// The version of the log entry that has granted a token.

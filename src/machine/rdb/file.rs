@@ -12,7 +12,7 @@
 
 use super::trailer::checksum;
 use super::writer::Writer;
-use super::{Refused, form, hashes, save, stream};
+use super::{EXTRAS_FACT, Refused, extras, form, hashes, save, stream};
 use crate::values::{Kind, ValueRef, stream as streams};
 use quorate_base::{Millis, REDIS_VERSION};
 
@@ -28,6 +28,8 @@ pub enum Dialect {
     Valkey,
     /// Another Quorate cluster, which gets the native form of values.
     Quorate,
+    /// As for Redis, but no changes will follow the file. So it has the popped elements that no client seems to have received.
+    Backup,
 }
 
 /// Codes that stand where a key's type could be, and tell what follows.
@@ -42,6 +44,12 @@ mod mark {
 
 /// The name of the facts that tell the file's position in a change feed: the id, the database and the key, separated by spaces.
 pub const FEED_FACT: &str = "quorate-feed";
+
+/// The name of the fact that tells the highest version in the cluster, and the time at which it had that, with a space between them.
+pub const VERSION_FACT: &str = "quorate-version";
+
+/// The name of a fact that a file has if its shards were copied at different moments.
+pub const UNEVEN_FACT: &str = "quorate-uneven";
 
 /// The facts with this name at the beginning of a file that a [`FileWriter`] has written. They must be shorter than 16 KiB.
 #[must_use]
@@ -105,7 +113,7 @@ impl FileWriter {
         file
     }
 
-    /// Adds a fact about the file, before all else. Redis ignores those that it doesn't know.
+    /// Adds a fact about the file, before all else, or about the next key. Redis ignores those that it doesn't know.
     pub fn fact(&mut self, name: &str, fact: &[u8]) {
         self.new.form(mark::FACT);
         self.string(name.as_bytes());
@@ -170,6 +178,11 @@ impl FileWriter {
                 stream::save_as(&mut self.value, form::STREAM_LISTPACKS_2, stream)?;
             }
             _ => save(&mut self.value, value)?,
+        }
+        if matches!(self.dialect, Dialect::Redis | Dialect::Backup)
+            && let Some(extras) = extras::of(value)
+        {
+            self.fact(EXTRAS_FACT, &extras);
         }
         let (form, value) = self.value.untaken().split_first().ok_or(Refused::Format)?;
         if let Some(at) = expires {

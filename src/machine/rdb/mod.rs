@@ -14,10 +14,11 @@
 //!
 //! The *native* form is for another Quorate cluster: strings have their [`Marks`], and queues are [held](streams::HELD).
 //!
-//! `file.rs` writes whole RDB files with the same values.
+//! `file.rs` writes whole RDB files with the same values, and `extras.rs` adds to them what Redis 7.0 has no place for.
 //!
 //! Not supported: zipmaps (Redis before 2.6) and module types other than JSON.
 
+mod extras;
 pub mod file;
 mod hashes;
 mod intset;
@@ -40,6 +41,7 @@ use std::borrow::Cow;
 use super::Rules;
 use super::values::{Kind, Marks, Value, stream as streams};
 use crate::values::ValueRef;
+pub use extras::{EXTRAS_FACT, with_extras};
 pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
 use reader::Reader;
@@ -152,6 +154,22 @@ pub fn dump_native(value: ValueRef<'_>) -> Result<Vec<u8>, Refused> {
     w.is_native = true;
     save(&mut w, value)?;
     w.finish()
+}
+
+/// Encodes a value of any size for Quorate's own `RESTORE`, with all that clients can observe. Unlike [`dump_native`], it holds no queue that
+/// isn't held already.
+///
+/// # Errors
+/// The value can't be encoded.
+pub fn dump_exact(value: ValueRef<'_>) -> Result<Vec<u8>, Refused> {
+    let mut w = Writer::without_limit();
+    w.is_native = streams::of(value).is_none_or(streams::Stream::is_held);
+    match streams::of(value) {
+        // The older forms lack the consumers' times of activity.
+        Some(stream) => stream::save_as(&mut w, form::STREAM_LISTPACKS_5, stream)?,
+        None => save(&mut w, value)?,
+    }
+    Ok(trailer::seal(w.take()))
 }
 
 /// Whether a payload may have something that only the native form has.

@@ -3,8 +3,7 @@
 //! All of them move by the same amount, so whatever was due in a minute is due in a minute. The ids of a stream's entries stay, although they
 //! were made from that time: clients have stored them, and they must never fall.
 
-use super::writer::Writer;
-use super::{Refused, form, is_expiring_hash, load_within, save, trailer};
+use super::{Refused, dump_exact, form, is_expiring_hash, load_within};
 use crate::values::stream::{self, Group, Id, Pending, Stream};
 use crate::values::{Key, Value, hash};
 use quorate_base::Millis;
@@ -22,9 +21,7 @@ pub fn rewound(payload: &[u8], by: Millis) -> Result<Option<Vec<u8>>, Refused> {
     };
     let mut value = load_within(payload, IMPORTED_BYTES_MAX)?;
     rewind(&mut value, by);
-    let mut w = Writer::without_limit();
-    save(&mut w, value.view())?;
-    Ok(Some(trailer::seal(w.take())))
+    dump_exact(value.view()).map(Some)
 }
 
 fn rewind_fields(value: &mut Value, by: Millis) {

@@ -3,22 +3,37 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::Libraries;
+use crate::commands::with_returned;
 use crate::feed::Feed;
 use crate::keyspace::slots::place_of;
-use crate::keyspace::{FrozenDatabase, Slot, Stored};
+use crate::keyspace::{Database, FrozenDatabase, Slot, Stored};
 use crate::locks::Scope;
 use crate::rdb::Refused;
 use crate::rdb::file::{Dialect, FileWriter};
 use crate::shard::Shard;
-use quorate_base::database::split;
+use crate::values::Value;
+use quorate_base::database::{DATABASES_MAX, LEDGERS, split};
 use quorate_base::limits::COPY_PART_BYTES;
 use quorate_base::{AttemptId, Millis};
 
 /// Keys that are looked up at once.
 const PAGE_KEYS: usize = 1024;
+/// A running cluster confirms a loan much sooner than this if the client has got the element. Younger loans count as delivered, or a backup
+/// would bring back jobs that workers received just before it began.
+const OVERDUE_MS: Millis = 1000;
+
+/// A key with its overdue loans put back, for [`Dialect::Backup`].
+#[derive(Debug)]
+struct Returned {
+    value: Value,
+    expires: Option<Millis>,
+    /// Whether the pops had taken all its elements, so that the shard lacks the key.
+    is_absent: bool,
+}
 
 /// Which state of a shard to copy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +49,8 @@ pub enum Moment {
 pub struct ShardCopy {
     databases: Vec<FrozenDatabase>,
     sizes: BTreeMap<u16, u64>,
+    /// By database and name.
+    returned: BTreeMap<u16, BTreeMap<Bytes, Returned>>,
     libraries: Libraries,
     /// Replicated time.
     time: Millis,
@@ -69,7 +86,7 @@ impl Shard {
             Moment::Closed(id) => self.is_still(id),
             Moment::Since(index) => self.is_decided(&Scope::All, index),
         };
-        (is_now && !self.keyspace().is_unloaded).then(|| self.copied())
+        (is_now && !self.keyspace().is_unloaded).then(|| self.copied(OVERDUE_MS))
     }
 
     /// Ends all prepared transactions, and copies the keys: those in `commits` are committed, and the others aborted. `index` is that of
@@ -82,10 +99,36 @@ impl Shard {
                 self.write(intent.writes, version);
             }
         }
-        self.copied()
+        // As after a crash of all nodes, nobody can tell whether the last loans were delivered.
+        self.copied(0)
     }
 
-    fn copied(&self) -> ShardCopy {
+    /// The keys of a database that have loans of this age or more.
+    fn returned(&self, database: u16, age: Millis) -> BTreeMap<Bytes, Returned> {
+        let (keys, now) = (self.keyspace().database(database), self.time());
+        let ledgers = self.keyspace().database(LEDGERS | database);
+        let with_loans = |ledger: Stored<'_>| {
+            let key = keys.and_then(|keys| keys.get(ledger.name()));
+            let held = key.as_ref().filter(|key| !key.is_gone(now));
+            let held = held.map(|key| (key.value(), key.expires()));
+            let (value, expires) = with_returned(held, ledger.value(), now.checked_sub(age)?)?;
+            let returned = Returned {
+                value,
+                expires,
+                is_absent: held.is_none(),
+            };
+            expires
+                .is_none_or(|at| at > now)
+                .then(|| (Bytes::copy_from_slice(ledger.name()), returned))
+        };
+        ledgers
+            .into_iter()
+            .flat_map(Database::iter)
+            .filter_map(with_loans)
+            .collect()
+    }
+
+    fn copied(&self, overdue_ms: Millis) -> ShardCopy {
         let keyspace = self.keyspace();
         let mut databases = keyspace.freeze();
         let mut sizes: BTreeMap<u16, u64> = keyspace
@@ -98,11 +141,19 @@ impl Shard {
                 .and_modify(|keys| *keys -= 1);
         }
         sizes.retain(|_, keys| *keys > 0);
+        let lending = databases
+            .iter()
+            .filter_map(|frozen| frozen.number.checked_sub(LEDGERS));
+        let returned = lending
+            .filter(|database| *database < DATABASES_MAX)
+            .map(|database| (database, self.returned(database, overdue_ms)))
+            .collect();
         // Keys that are arriving from another shard are still there, too.
         databases.retain(|frozen| sizes.contains_key(&frozen.number));
         ShardCopy {
             databases,
             sizes,
+            returned,
             libraries: self.libraries().clone(),
             time: self.time(),
             version: self.last_write(),
@@ -148,6 +199,7 @@ impl ShardCopy {
             for library in self.libraries.iter() {
                 file.library(&library.code);
             }
+            self.write_absent(&mut file)?;
         }
         let mut left = self
             .databases
@@ -172,6 +224,18 @@ impl ShardCopy {
         })
     }
 
+    /// Adds the keys that have only returned elements.
+    fn write_absent(&self, file: &mut FileWriter) -> Result<(), Refused> {
+        let dialect = file.dialect;
+        for (database, keys) in self.returned.iter().filter(|_| dialect == Dialect::Backup) {
+            for (name, key) in keys.iter().filter(|(_, key)| key.is_absent) {
+                file.database(*database);
+                file.key(name, key.value.view(), key.expires)?;
+            }
+        }
+        Ok(())
+    }
+
     /// Returns where the next part begins in the same database.
     fn write(
         &self,
@@ -181,7 +245,7 @@ impl ShardCopy {
     ) -> Result<Option<PartStart>, Refused> {
         for (number, slot) in (0..).zip(&database.slots).skip(usize::from(from.slot)) {
             let begin = if number == from.slot { from.place } else { 0 };
-            if let Some(place) = self.write_slot(slot, begin, file)? {
+            if let Some(place) = self.write_slot(database.number, slot, begin, file)? {
                 return Ok(Some(PartStart {
                     database: database.number,
                     slot: number,
@@ -194,7 +258,17 @@ impl ShardCopy {
     }
 
     /// Returns the place of the first key that the part has no room for.
-    fn write_slot(&self, slot: &Slot, begin: u64, file: &mut FileWriter) -> Result<Option<u64>, Refused> {
+    fn write_slot(
+        &self,
+        database: u16,
+        slot: &Slot,
+        begin: u64,
+        file: &mut FileWriter,
+    ) -> Result<Option<u64>, Refused> {
+        let returned = self
+            .returned
+            .get(&database)
+            .filter(|_| file.dialect == Dialect::Backup);
         let mut next = Some(begin);
         while let Some(begin) = next {
             let page = slot.scan(begin, PAGE_KEYS);
@@ -206,7 +280,13 @@ impl ShardCopy {
                     return Ok(Some(place));
                 }
                 last = Some(place);
-                self.write_key(key, file)?;
+                match returned
+                    .and_then(|keys| keys.get(key.name()))
+                    .filter(|it| !it.is_absent)
+                {
+                    Some(returned) => file.key(key.name(), returned.value.view(), returned.expires)?,
+                    None => self.write_key(key, file)?,
+                }
             }
             next = page.next;
         }

@@ -24,5 +24,5 @@ pub(super) use known::KnownMembers;
 pub(super) use past::Past;
 pub use removal::delete_replica;
 pub use set::Members;
-pub use survivors::{Remainder, remainder};
+pub use survivors::{Remainder, last_batch, remainder};
 pub use term::Term;

@@ -19,8 +19,9 @@ use openraft::{EntryPayload, RaftLogReader};
 use super::set::Members;
 use crate::log_store::LogStore;
 use crate::{Entry, LogId, Membership, SnapshotMeta, Vote, entry, format};
-use quorate_base::{GroupId, NodeId};
+use quorate_base::{GroupId, Millis, NodeId, codec};
 use quorate_host::BoxFuture;
+use quorate_machine::Batch;
 use quorate_storage::{Journal, Record};
 
 /// More elections than there can have been since the last entry.
@@ -61,6 +62,28 @@ async fn newest_members(
     Ok(snapshot.map_or_else(Members::default, |meta| {
         Members::from(meta.last_membership.membership())
     }))
+}
+
+/// The index and the time of the last entry with requests in a stopped replica's log. `None`: it has none.
+///
+/// # Errors
+/// The journal's.
+pub fn last_batch(group: GroupId, journal: &Journal) -> BoxFuture<'_, io::Result<Option<(u64, Millis)>>> {
+    Box::pin(async move {
+        let mut log = LogStore::new(group.number(), journal.clone(), Arc::default());
+        let state = log.get_log_state().await?;
+        let [first, end] =
+            [state.last_purged_log_id, state.last_log_id].map(|id| id.map_or(0, |id| id.index + 1));
+        for index in (first..end).rev() {
+            for entry in log.try_get_log_entries(index..=index).await? {
+                if let EntryPayload::Normal(payload) = entry.payload {
+                    let batch: Batch = codec::decode_shared(&payload.0).map_err(io::Error::other)?;
+                    return Ok(Some((index, batch.time)));
+                }
+            }
+        }
+        Ok(None)
+    })
 }
 
 type WithRecords = (Remainder, Vec<Record>);

@@ -1,4 +1,4 @@
-//! After `restore --replace`, the cluster is what the backup has. Other users of the machine can read no data.
+//! After `restore --replace`, the cluster's data is what the backup has, and its users and settings are its own. Other users of the machine can read no data.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
@@ -11,14 +11,14 @@ use test_support::wire::Reply;
 const LIBRARY: &str = "#!lua name=later\nredis.register_function('f', function() return 1 end)";
 
 #[test]
-fn replace_leaves_nothing_from_after_the_backup() {
+fn replace_leaves_no_data_from_after_the_backup_but_all_users_and_settings() {
     allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let folder = nodes.dir.path().join("backups").display().to_string();
     let client = &mut nodes.client(1);
     for line in [
         "SET old 1",
-        "CONFIG SET slowlog-max-len 7",
+        "CONFIG SET slowlog-max-len 7 timeout 900 maxmemory 1000000000",
         "ACL SETUSER ann on >old +@all ~*",
     ] {
         ok(client, line);
@@ -29,7 +29,8 @@ fn replace_leaves_nothing_from_after_the_backup() {
 
     client.call(&["FUNCTION", "LOAD", LIBRARY]).expect("it is up");
     for line in [
-        "CONFIG SET slowlog-max-len 8 hz 20",
+        "CONFIG SET slowlog-max-len 8 hz 20 maxmemory 2000000000",
+        "QUORATE SETTINGS RESET timeout",
         "ACL SETUSER bob on >new +@all ~*",
         "SELECT 1",
         "SET later 1",
@@ -60,11 +61,61 @@ fn replace_leaves_nothing_from_after_the_backup() {
     assert!(metric(&nodes, 1, "quorate_backup_age_seconds").is_some());
     let client = &mut nodes.client(1);
     assert_eq!(texts(say(client, "KEYS *")), ["old"]);
-    assert_eq!(texts(say(client, "ACL USERS")), ["ann", "default"]);
-    assert_eq!(texts(say(client, "QUORATE SETTINGS")), ["slowlog-max-len", "7"]);
+    assert_eq!(texts(say(client, "ACL USERS")), ["ann", "bob", "default"]);
+    let stored = texts(say(client, "QUORATE SETTINGS")).join(" ");
+    assert_eq!(stored, "hz 20 maxmemory 2000000000 slowlog-max-len 8 timeout 900");
     assert_eq!(say(client, "FUNCTION LIST"), Reply::Array(Vec::new()));
     ok(client, "SELECT 1");
     assert_eq!(say(client, "DBSIZE"), Reply::Int(0));
+}
+
+/// Those of the logins that a node accepts.
+fn accepted(nodes: &Nodes) -> Vec<&'static str> {
+    let logins = ["default leaked", "default fresh", "ann hers"].into_iter();
+    logins
+        .filter(|login| say(&mut nodes.client(1), &format!("AUTH {login}")).is_ok())
+        .collect()
+}
+
+#[test]
+fn only_a_cluster_that_never_had_users_gets_those_of_a_backup() {
+    let old = Nodes::start(|text| text);
+    let path = |name: &str| old.dir.path().join(name).display().to_string();
+    for password in ["leaked", "fresh"] {
+        fs::write(path(password), password).expect("a file");
+    }
+    let run = |nodes: &Nodes, tool: &str, password: &str, flags: &[&str]| {
+        let (folder, file) = (path("backups"), path(password));
+        let login = if password.is_empty() {
+            vec![]
+        } else {
+            vec!["--password-file", &file]
+        };
+        let ran = nodes.command(&[&[tool, &folder], &login[..], flags].concat());
+        assert_eq!(ran.code, Some(0), "{ran:?}");
+        ran.err
+    };
+    let admin = &mut old.client(1);
+    ok(admin, "ACL SETUSER ann on >hers ~* +@all");
+    ok(admin, "CONFIG SET requirepass leaked");
+    run(&old, "backup", "leaked", &[]);
+    ok(admin, "CONFIG SET requirepass fresh");
+    say(admin, "ACL DELUSER ann");
+    assert!(run(&old, "restore", "fresh", &["--replace"]).contains("backup: ann."));
+    assert_eq!(accepted(&old), ["default fresh"]);
+    run(&old, "restore", "fresh", &["--users"]);
+    assert_eq!(accepted(&old), ["default fresh", "ann hers"]);
+
+    let mut new = Nodes::prepare_another(|text| text);
+    new.start_all();
+    let admin = &mut new.client(1);
+    run(&new, "restore", "", &[]);
+    assert_eq!(accepted(&new), ["default leaked", "ann hers"]);
+    // Now `ACL LIST` shows the same as in a new cluster.
+    ok(admin, "ACL SETUSER default nopass");
+    say(admin, "ACL DELUSER ann");
+    run(&new, "restore", "", &[]);
+    assert_eq!(texts(say(admin, "ACL USERS")), ["default"]);
 }
 
 #[test]
@@ -100,7 +151,7 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
         ok(client, &format!("CONFIG SET maxmemory {limit}"));
         let said = succeeds(nodes.command(&["backup", &folder]));
         let (backup, _) = said.split_once(": ").expect("it names the backup");
-        ok(client, "CONFIG SET maxmemory 0");
+        ok(client, "QUORATE SETTINGS RESET maxmemory");
         let ran = nodes.command(&["restore", backup, "--replace"]);
         assert_eq!(
             (ran.code, setting(client, "maxmemory").as_str()),

@@ -1,4 +1,4 @@
-//! `quorate recover` while slots move, and when only a node is left that has joined later.
+//! `quorate recover` while slots move, when only a node is left that has joined later, and when the survivor has missed locks.
 
 use std::fs;
 
@@ -156,4 +156,32 @@ fn emptied_nodes_of_the_config_file_find_a_survivor_that_has_joined_later() {
         );
     }
     wait_for_rest(&nodes);
+}
+
+#[test]
+fn fencing_tokens_rise_although_the_survivor_has_missed_the_last_grants() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text);
+    let keys = nodes.key_per_shard("lock");
+    let tokens = |client: &mut Client| -> Vec<i64> {
+        let token = |key| {
+            let token = eventually("the lock is granted", SOON, || {
+                say(client, &format!("LOCK {key} me 60000")).number()
+            });
+            say(client, &format!("UNLOCK {key} me"));
+            token
+        };
+        keys.iter().map(token).collect()
+    };
+    fill_all_replicas(&mut nodes.client(1));
+    nodes.kill(3);
+    let client = &mut nodes.client(1);
+    let before = (0..30).map(|_| tokens(client)).max().expect("there are rounds");
+    nodes.kill_all();
+    recover(&nodes, 3, &[1, 2]);
+    nodes.start_node(3);
+    for (before, after) in before.into_iter().zip(tokens(&mut nodes.client(3))) {
+        // Tokens are limited, so they must not jump by the 100 days that count if nothing is known.
+        assert!((before + 1..1 << 42).contains(&after), "{after} after {before}");
+    }
 }

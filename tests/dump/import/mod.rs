@@ -3,9 +3,11 @@
 mod clusters;
 mod formats;
 mod load;
+mod read_only;
 mod replicas;
 mod rig;
 mod servers;
+mod sparing;
 mod standby;
 mod switch;
 mod switching_back;

@@ -145,6 +145,15 @@ impl Target {
         ask(&mut self.connection, line)
     }
 
+    /// Writes to a standby behind the back of its import.
+    pub fn tamper(&mut self, lines: &[&str]) {
+        let mut importer = Connection::open(self.cluster.addrs()[0], Protocol::Resp3);
+        for line in ["QUORATE BACKUP IMPORTER"].iter().chain(lines) {
+            let reply = ask(&mut importer, line);
+            assert!(!reply.starts_with("(error)"), "{line}: {reply}");
+        }
+    }
+
     pub fn wait_for(&mut self, line: &str, reply: &str) {
         until(&format!("{line} replies {reply}"), || self.ask(line) == reply);
     }

@@ -156,9 +156,9 @@ fn an_import_of_the_last_release_is_begun_again() {
     redis.run(&["SET k v"]);
     drop(target.follow(&redis.url(), &[]));
     let from = r#""from":"a\u0020dump","held":9,"releasing":false"#;
-    target.ask(&format!(
+    target.tamper(&[&format!(
         r#"SET quorate:import {{{from},"place":{{"Changes":{{"offset":0,"database":0}}}}}}"#
-    ));
+    )]);
     target
         .import(&redis.url(), &["--until-caught-up"])
         .ends(1, "by an earlier release");

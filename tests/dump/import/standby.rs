@@ -254,7 +254,7 @@ fn the_comparison_notices_a_missing_delayed_entry() {
     let (cluster, mut source, mut standby) = start(1, 2);
     call(&mut source, "XDELAY jobs AT 4000000000000 n 1");
     let import = standby.follow(&url(&cluster, 0), &[]);
-    standby.ask("STANDBYEDIT jobs DELAYED 4000000000000 0");
+    standby.tamper(&["STANDBYEDIT jobs DELAYED 4000000000000 0"]);
     import.signal("-INT");
     import.ends(1, "compared keys differ");
 }

@@ -17,7 +17,7 @@ fn following(flags: &[&str]) -> (Redis, Target, Import) {
 fn falsify_later_key(redis: &mut Redis, target: &mut Target) {
     redis.run(&["SET later right"]);
     target.wait_for("GET later", "\"right\"");
-    target.ask("SET later wrong");
+    target.tamper(&["SET later wrong"]);
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn keys_that_only_one_side_has_are_found_by_their_number() {
     for (line, count) in [("SET extra 1", "has 2 keys"), ("DEL first", "has 0 keys")] {
         let (_redis, mut target, mut import) = following(&[]);
         import.prepare();
-        target.ask(line);
+        target.tamper(&[line]);
         import.switch().ends(1, count);
     }
 }
@@ -138,7 +138,7 @@ fn a_database_that_the_server_begins_to_use_must_be_empty_too() {
     }
     let (mut redis, mut target, import) = following(&[]);
     target.ask("SELECT 5");
-    target.ask("RPUSH list own");
+    target.tamper(&["SELECT 5", "RPUSH list own"]);
     redis.run(&["SELECT 5", "RPUSH list imported"]);
     import.ends(1, "has begun to use database 5");
     let import = target.import(&redis.url(), &["--until-caught-up", "--replace"]);
@@ -185,7 +185,7 @@ fn flushall_empties_only_the_imported_databases() {
     }
     let (mut redis, mut target, mut import) = following(&[]);
     target.ask("SELECT 5");
-    target.ask("SET own 1");
+    target.tamper(&["SELECT 5", "SET own 1"]);
     redis.run(&["SELECT 2", "SET gone 1", "FLUSHALL", "SET later 1"]);
     import.prepare();
     import.switch().ends(0, "database 2: 1 keys in the cluster");

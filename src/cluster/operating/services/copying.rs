@@ -379,7 +379,10 @@ impl Copier {
     ) -> Result<(Bytes, Option<PartStart>)> {
         let CopiedShard { id, shard, node } = copied;
         let ask = PeerRequest::Copy(match dialect {
-            Dialect::Redis => CopyRequest::Part { id, from },
+            Dialect::Backup if self.planner.agreed_rules() >= Rules::RELEASE_0_5 => {
+                CopyRequest::BackupPart { id, from }
+            }
+            Dialect::Redis | Dialect::Backup => CopyRequest::Part { id, from },
             Dialect::Valkey => CopyRequest::ValkeyPart { id, from },
             Dialect::Quorate => CopyRequest::NativePart { id, from },
         });

@@ -18,8 +18,9 @@ use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::shards::writer::Writer;
 use quorate_base::{Error, Mutant, NodeId, Result, mutant};
+use quorate_host::random_u64;
 use quorate_machine::users::{Users, UsersChange};
-use quorate_machine::{Body, Read, Response, Seen};
+use quorate_machine::{Body, NOT_FINAL, Read, Response, Rules, Seen};
 
 /// Added to [`LASTS`], since the nodes' clocks don't run equally fast.
 const MARGIN: Duration = Duration::from_millis(500);
@@ -102,6 +103,35 @@ impl ClusterUsers {
             other => return Err(unexpected(&PeerReply::Response(other))),
         }
         self.spread_users().await.map(|()| true)
+    }
+
+    /// Makes the cluster a standby, or ends that. Returns when that holds on all nodes.
+    ///
+    /// # Errors
+    /// As [`ClusterUsers::change_users`]; or an upgrade isn't final, so that older nodes would go on taking writes.
+    pub async fn set_standby(&self, is_standby: bool) -> Result<()> {
+        let rules = self
+            .planner
+            .agreed_rules()
+            .max(self.router.map().get().version.into());
+        if is_standby && rules < Rules::RELEASE_0_5 {
+            return Err(Error::Invalid(NOT_FINAL.into()));
+        }
+        loop {
+            let users = self.newest_users().await?;
+            if users.is_standby() == is_standby {
+                // An earlier call may have failed before all nodes had the change. A node that still refuses writes does no harm.
+                return if is_standby {
+                    self.spread_users().await
+                } else {
+                    Ok(())
+                };
+            }
+            let change = users.as_standby(random_u64(), is_standby);
+            if self.change_users(&Context::default(), change).await? {
+                return Ok(());
+            }
+        }
     }
 
     /// Returns when the newest users hold on all nodes.

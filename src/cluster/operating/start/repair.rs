@@ -24,7 +24,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::{Body, Holdings, Request, Response, Rules, SlotStep};
 use quorate_raft::Group;
-use quorate_ring::recovery::{Found, Repair, repair};
+use quorate_ring::recovery::{Found, LastEntries, Repair, repair};
 use quorate_storage::Store;
 
 const AGAIN: Duration = Duration::from_millis(100);
@@ -180,6 +180,7 @@ impl Repairing {
         } else {
             &map.slots.owners
         };
+        let now = self.node.now();
         let found = Found {
             owners: mapped,
             given: &map.slots.given,
@@ -189,6 +190,8 @@ impl Repairing {
                 .copied()
                 .filter(|shard| self.is_whole(*shard))
                 .collect(),
+            last_entries: &self.last_entries().await,
+            now: now - self.node.ahead_of_clocks(now).unwrap_or(0),
         };
         let Repair {
             owners,
@@ -218,6 +221,27 @@ impl Repairing {
         self.router().look_for_map(Instant::now() + ANSWER).await;
         tracing::info!("the cluster map and the shards agree on all slots");
         Some(())
+    }
+
+    /// Where the survivors' logs ended. Any one entry of a shard gives a safe bound, and the latest the lowest.
+    async fn last_entries(&self) -> LastEntries {
+        let (map, limit) = (self.node.known_map(), Instant::now() + ANSWER);
+        let others = map
+            .nodes
+            .keys()
+            .filter(|node| **node != self.node.id() && !self.pending.lost.contains(node));
+        let request = PeerRequest::LastEntries;
+        let asked = others.map(|&node| self.router().ask_member(node, HOME, &request, limit));
+        let mut all = self.pending.last_entries.clone();
+        for reply in join_all(asked).await {
+            if let Some(PeerReply::LastEntries(theirs)) = reply {
+                for (shard, entry) in theirs {
+                    let known = all.entry(shard).or_insert(entry);
+                    *known = entry.max(*known);
+                }
+            }
+        }
+        all
     }
 
     /// Has each coordinator of which no replica is left begin anew on this node. The planner then gives it further replicas.

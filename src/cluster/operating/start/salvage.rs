@@ -5,7 +5,7 @@
 //! comes back with its old data is a stranger: it gets no link, and neither votes nor leads. With an empty directory it is refilled as
 //! usual. When the nodes start, they make the groups fit together again (`repair.rs`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use serde::de::DeserializeOwned;
@@ -17,13 +17,16 @@ use crate::operating::joining::remembered::last_map;
 use quorate_base::{GroupId, NodeId, codec};
 
 use quorate_machine::Rules;
-use quorate_raft::{Remainder, remainder};
+use quorate_raft::{Remainder, last_batch, remainder};
+use quorate_ring::recovery::LastEntries;
 use quorate_storage::{Identity, Journal, Record, Store};
 
 /// Name of the record with the cluster's id before, and the lost nodes, until all is done and repaired.
 const BEGUN: &str = "salvage";
 /// Name of the record with the [`Pending`] repair.
 const PENDING: &str = "repair";
+/// Name of the record with [`Pending::last_entries`].
+const LAST_ENTRIES: &str = "last-entries";
 /// Each repair lifts the map's epoch to the next multiple of this. So it is higher than any epoch or id of a move from before.
 const EPOCHS: u64 = 1 << 32;
 
@@ -33,11 +36,18 @@ pub(super) struct Pending {
     pub lost: BTreeSet<NodeId>,
     /// It is done when the map has this epoch or a later one.
     pub epoch: u64,
+    /// Where the logs of this node's shards ended. It has a record of its own, which release 0.4.0 didn't write.
+    #[serde(skip)]
+    pub last_entries: LastEntries,
 }
 
 impl Pending {
     pub(crate) fn load(store: &Store) -> io::Result<Option<Pending>> {
-        read(store, PENDING)
+        let last_entries = read(store, LAST_ENTRIES)?.unwrap_or_default();
+        Ok(read(store, PENDING)?.map(|pending| Pending {
+            last_entries,
+            ..pending
+        }))
     }
 
     /// The id that the cluster had before.
@@ -48,6 +58,7 @@ impl Pending {
 
     pub(crate) fn clear(store: &Store) -> io::Result<()> {
         store.keep(BEGUN, &[])?;
+        store.keep(LAST_ENTRIES, &[])?;
         store.keep(PENDING, &[])
     }
 
@@ -137,10 +148,12 @@ async fn rewrite_groups(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvag
     let is_bystander = affected.peek().is_some() && affected.all(|voters| !voters.contains(&me));
     let is_changed = !records.is_empty() || is_bystander || Pending::load(store)?.is_some();
     if is_changed {
+        keep_last_entries(store, &journal).await?;
         rename(store, identity, lost)?;
         let pending = Pending {
             lost: lost.clone(),
             epoch: (map.epoch / EPOCHS + 1) * EPOCHS,
+            last_entries: LastEntries::new(),
         };
         store.keep(PENDING, &codec::encode(&pending).map_err(io::Error::other)?)?;
     }
@@ -158,6 +171,21 @@ async fn rewrite_groups(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvag
         finalizes: is_changed && Rules::from(map.version) < Rules::RECOVERY,
         has_only_newcomers: left.all(|(_, member)| member.nonce != 0),
     })
+}
+
+/// Records where the shards' logs end, before the survivors add to them. A repeated recovery keeps the first record, since the lost nodes
+/// went on from there.
+async fn keep_last_entries(store: &Store, journal: &Journal) -> io::Result<()> {
+    if Pending::load(store)?.is_some() {
+        return Ok(());
+    }
+    let mut last: LastEntries = BTreeMap::new();
+    for group in journal.groups().into_iter().filter_map(GroupId::of_number) {
+        if let GroupId::Shard(shard) = group {
+            last.extend(last_batch(group, journal).await?.map(|entry| (shard, entry)));
+        }
+    }
+    store.keep(LAST_ENTRIES, &codec::encode(&last).map_err(io::Error::other)?)
 }
 
 /// Gives the cluster another id. It is the same on all nodes that are left, and after a repetition, also with more lost nodes.

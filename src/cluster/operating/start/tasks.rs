@@ -101,6 +101,10 @@ pub(super) fn change_map_after(node: &Node, pending: Option<Pending>, store: Sto
         return start_moving(node);
     };
     node.node_state()
+        .last_entries
+        .lock()
+        .clone_from(&pending.last_entries);
+    node.node_state()
         .repair
         .send_replace(Some("the other nodes".into()));
     let node = node.clone();
