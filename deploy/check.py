@@ -54,6 +54,7 @@ def check_settings(binary, variables):
         variables = {name: value.replace("/run/secrets/quorate", folder) for name, value in variables.items()}
         ran = subprocess.run([binary, "server", "--check"], env=variables, capture_output=True, text=True, check=False)
     assert ran.returncode == 0 and "is unknown" not in ran.stderr, (variables, ran.stderr)
+    assert variables.keys() & {"QUORATE_REQUIREPASS_FILE", "QUORATE_PROTECTED_MODE"}, "nobody outside the container would be served"
 
 
 def check_relay(command: Command, name: str, paths: tuple[str, ...] = ()) -> None:

@@ -5,6 +5,7 @@ import base64
 import contextlib
 import http.client
 import json
+import os
 import pathlib
 import socket
 import statistics
@@ -85,6 +86,7 @@ class Quorate(Patient):
         for node in NODES:
             text = text.replace("127.0.0.1", host(node), 3)
         (folder / "c.toml").write_text(text)
+        os.environ["QUORATE_PROTECTED_MODE"] = "false"  # unlike the key in a file, older releases ignore it
         super().__init__(program, folder)
 
     def arguments(self, node: int) -> list[str]:

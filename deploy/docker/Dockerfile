@@ -16,7 +16,8 @@ FROM gcr.io/distroless/cc-debian13:nonroot
 COPY --from=build --chown=65532:65532 /image/var/lib/quorate /var/lib/quorate
 COPY --from=build /image/usr/bin/quorate /usr/bin/quorate
 
-# Has no effect on a node with a config file, such as /etc/quorate/quorate.toml.
+# Has no effect on a node with a config file, such as /etc/quorate/quorate.toml. Clients and nodes outside the container are served only
+# once there is a password: QUORATE_REQUIREPASS.
 ENV QUORATE_BIND=0.0.0.0
 # The default data directory is in here.
 WORKDIR /var/lib/quorate

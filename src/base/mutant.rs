@@ -76,6 +76,10 @@ with_faults_of_transactions! {
     VoteForgottenOnRemoval "vote-forgotten-on-removal" "P2" Nodes;
     /// A change of the users is acknowledged although nodes that are cut off with a shard's quorum go on with the older ones.
     UsersIgnoreShards "users-ignore-shards" "P18" Nodes;
+    /// A node that restarts with an edit of its config applies it, although another node has done so before a later command.
+    ConfigEditRepeated "config-edit-repeated" "P18" Nodes;
+    /// Nodes recognise each other only by the password, so one that has missed its change is cut off.
+    MemberKeyUnused "member-key-unused" "P9" Nodes;
     /// A node that knows of no users serves its clients without a confirmation that there are none.
     OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Nodes;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.

@@ -70,7 +70,7 @@ pub struct InitOptions {
     /// are given. For `quorate init node`: the cluster's ports require TLS.
     #[arg(long)]
     tls: bool,
-    /// Set no password and don't require TLS. Only for trusted networks.
+    /// Set no password, don't require TLS, and turn protected mode off. Only for trusted networks.
     #[arg(long, conflicts_with = "tls")]
     plain: bool,
 }
@@ -81,15 +81,27 @@ struct Protection {
     by_tls: bool,
     /// A password is made.
     by_password: bool,
+    /// Other machines are to be served without a password.
+    trusts_network: bool,
 }
 
 impl Protection {
     fn of(hosts: &[String], options: &InitOptions, redis: &RedisConf) -> Protection {
-        let is_open = !options.plain && !hosts.iter().all(|host| is_this_machine(host));
+        let is_remote = !hosts.iter().all(|host| is_this_machine(host));
+        let is_open = !options.plain && is_remote;
         Protection {
             by_tls: options.tls || is_open || redis.has_tls() && !options.plain,
             by_password: is_open && !redis.asks_for_login(),
+            trusts_network: options.plain && is_remote && !redis.asks_for_login(),
         }
+    }
+
+    /// The text of a config file with its `protected_mode`.
+    fn with_mode(self, text: String) -> String {
+        if self.trusts_network {
+            return template::set(&text, "access", "protected_mode", false);
+        }
+        text
     }
 }
 
@@ -159,7 +171,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         processors_of_a_node(&text)?,
         options.shards.as_deref(),
     );
-    text = template::set(&text, "cluster", "token", random_text());
+    text = protection.with_mode(template::set(&text, "cluster", "token", random_text()));
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
@@ -399,7 +411,9 @@ fn write_new(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
 }
 
 fn next_steps(path: &Path, hosts: &[String], count: usize, base: u16, protection: Protection) -> String {
-    let Protection { by_tls, by_password } = protection;
+    let Protection {
+        by_tls, by_password, ..
+    } = protection;
     let file = path.display();
     let dir = path.with_file_name(certificate::DIR);
     let dir = dir.display();
@@ -410,7 +424,7 @@ fn next_steps(path: &Path, hosts: &[String], count: usize, base: u16, protection
         "Copy the file to each machine, and start the nodes. Each also needs the directory tls beside it, with authority.pem and the node's \
          own two files, such as node-1.pem and node-1.key.\n"
     } else {
-        "Copy the file to each machine, and start the nodes. Nodes don't authenticate each other, so allow only trusted machines to reach their ports.\n"
+        "Copy the file to each machine, and start the nodes. Nothing is encrypted, so allow only trusted machines to reach their ports.\n"
     };
     for node in 0..count {
         let place = hosts.get(node).map_or(String::new(), |host| format!("{host}: "));
@@ -584,6 +598,7 @@ mod tests {
             Protection {
                 by_tls: true,
                 by_password: true,
+                trusts_network: false,
             },
         );
         assert!(

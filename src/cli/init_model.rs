@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use clap::{Args, Command, FromArgMatches};
-use quorate::config::{ConfigFile, NodeSection, PeersSection, TlsSection};
+use quorate::config::{AccessSection, ConfigFile, NodeSection, PeersSection, TlsSection};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::nodes::NodeOptions;
@@ -16,6 +16,8 @@ pub struct Model {
     pub ports: Vec<(&'static str, u16)>,
     pub tls: TlsSection,
     pub peers: PeersSection,
+    /// Only `protected_mode` is copied, since the new file isn't secret.
+    pub access: AccessSection,
     /// The cluster's `token`. Empty if it has none, or was asked.
     pub token: String,
 }
@@ -23,20 +25,28 @@ pub struct Model {
 impl Model {
     /// The first node of a config file.
     pub fn of_file(file: &Path) -> Result<Model, String> {
-        let (token, section, tls, peers) =
+        let (token, section, tls, peers, access) =
             match ConfigFile::load_for_client(file).map_err(|e| format!("--like: {e}"))? {
                 ConfigFile::Cluster(mut config) => (
                     config.cluster.token,
                     config.nodes.swap_remove(0),
                     config.tls,
                     config.peers,
+                    config.access,
                 ),
-                ConfigFile::Node(node) => (node.changes.token().into(), node.section, node.tls, node.peers),
+                ConfigFile::Node(node) => (
+                    node.changes.token().into(),
+                    node.section,
+                    node.tls,
+                    node.peers,
+                    node.access,
+                ),
             };
         Ok(Model {
             ports: ports(&section),
             tls,
             peers,
+            access,
             token,
         })
     }

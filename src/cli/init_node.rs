@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate::config::{NodeFile, check_address};
+use quorate::config::{NodeFile, Port, check_address};
 use quorate::host::look_up;
 use toml::Value;
 
@@ -92,6 +92,11 @@ pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String>
             dir.join(SECRET).display()
         );
     }
+    let has_proofs = node.peers.secret_file.is_some() || node.tls.covers(Port::Peer);
+    if !has_proofs && node.access.protects_from(ip) {
+        said += "To join, the node needs the cluster's password: set `requirepass` in its file, or QUORATE_REQUIREPASS. If the cluster has \
+                 none, set `protected_mode = false`.\n\n";
+    }
     Ok(format!(
         "{said}Start the node:\n  quorate server --config {}\n",
         path.display()
@@ -99,7 +104,12 @@ pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String>
 }
 
 /// The text with the model's settings for TLS and the secret. The files are the node's own.
-fn with_security(mut text: String, Model { tls, peers, .. }: &Model) -> Result<String, String> {
+fn with_security(
+    mut text: String,
+    Model {
+        tls, peers, access, ..
+    }: &Model,
+) -> Result<String, String> {
     if tls.certificate.is_some() {
         text = init::with_tls(&text);
         text = template::set(&text, "tls", "node_name", tls.node_name.as_str());
@@ -115,6 +125,9 @@ fn with_security(mut text: String, Model { tls, peers, .. }: &Model) -> Result<S
     }
     if peers.allow_unproven {
         text = template::set(&text, "peers", "allow_unproven", true);
+    }
+    if !access.protected_mode {
+        text = template::set(&text, "access", "protected_mode", false);
     }
     Ok(text)
 }
@@ -189,7 +202,7 @@ fn text(path: &Path, ip: IpAddr, ports: &[(&str, u16)], seeds: &[String]) -> Str
 
 #[cfg(test)]
 mod tests {
-    use quorate::config::{ClientCertificates, Port};
+    use quorate::config::ClientCertificates;
 
     use super::*;
 

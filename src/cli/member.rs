@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use quorate::cluster::{JoinError, Joined, join, look_for_cluster};
+use quorate::cluster::{JoinError, Joined, join, last_users, look_for_cluster};
 use quorate::config::{Config, NodeFile};
 use quorate::gateway::Security;
 use quorate::host::Tcp;
@@ -48,10 +48,9 @@ pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
     }
     if let Some((dir, as_new)) = found.data_dir.as_deref().zip(found.if_removed) {
         let security = Security::load(&config.tls, &config.peers, node).map_err(wrong)?;
-        let (network, me) = (
-            security.between_nodes(Arc::new(Tcp), 0),
-            config.node(node).map_err(wrong)?,
-        );
+        // Only a node with an empty directory asks others, and that knows no users.
+        let network = security.between_nodes(Arc::new(Tcp), 0, &config.access, Arc::default());
+        let (network, me) = (network.map_err(wrong)?, config.node(node).map_err(wrong)?);
         run::make_parent(dir);
         match with_store(dir, async |store| {
             look_for_cluster(store, network.as_ref(), &config, me, &found.seeds).await
@@ -101,11 +100,17 @@ fn by_itself(
     }
     // The cluster has yet to choose its id.
     let security = Security::load(&file.tls, &file.peers, 0).map_err(wrong)?;
-    let network = security.between_nodes(Arc::new(Tcp), 0);
-    match with_store(&file.data_dir, async |store| {
-        join(store, network.as_ref(), &file, &file.join).await
-    }) {
-        Ok(joined) => Ok(Member {
+    let joining = with_store(&file.data_dir, async |store| {
+        // If they can't be read, the start repairs the directory or says what is wrong with it.
+        let users = Arc::new(last_users(store).ok().flatten().unwrap_or_default());
+        match security.between_nodes(Arc::new(Tcp), 0, &file.access, users) {
+            Ok(network) => join(store, network.as_ref(), &file, &file.join).await.map(Ok),
+            Err(unusable) => Ok(Err(unusable)),
+        }
+    });
+    match joining {
+        Ok(Err(unusable)) => Err(wrong(unusable)),
+        Ok(Ok(joined)) => Ok(Member {
             config: config_of(&joined, &file, name).map_err(wrong)?,
             node: joined.node,
             data_dir: Some(file.data_dir),

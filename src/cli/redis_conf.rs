@@ -27,7 +27,7 @@ const REASONS: &[(&[&str], &str)] = &[
         "if it is `allchannels`, add that rule to the users in the ACL file",
     ),
     (
-        &["bind", "protected-mode", "unixsocket"],
+        &["bind", "unixsocket"],
         "nodes listen only at the addresses in their sections",
     ),
     (
@@ -121,6 +121,7 @@ impl Directive {
         let (section, key, value): (_, _, Value) = match self.name.as_str() {
             "requirepass" => ("access", "requirepass", self.value()?.into()),
             "aclfile" => ("access", "acl_file", self.value()?.into()),
+            "protected-mode" => ("access", "protected_mode", (!self.is("no")).into()),
             "databases" => ("cluster", "databases", self.number::<u32>()?.into()),
             "enable-debug-command" if !self.is("local") => {
                 ("cluster", "debug_commands", self.is("yes").into())

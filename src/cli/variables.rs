@@ -106,6 +106,7 @@ impl Variables {
         Ok(AccessSection {
             requirepass: value("requirepass")?,
             acl_file: value("acl_file")?.reveal().into(),
+            ..AccessSection::default()
         })
     }
 

@@ -56,13 +56,14 @@ pub use operating::activity::{Activity, ClusterEvent, ClusterKeys, Gathered, Una
 pub use operating::feeds::{Feeds, new_feed};
 pub use operating::joining::error::JoinError;
 pub use operating::joining::newcomer::{join, look_for_cluster};
-pub use operating::joining::remembered::{Joined, keep_map, last_map, member_of, remembered};
+pub use operating::joining::remembered::{Joined, keep_map, last_map, last_users, member_of, remembered};
 pub use operating::map::leaders::LeaderRow;
 pub use operating::map::shards::{Giving, ShardRow, SlotsRow};
 pub use operating::map::topology::{Routes, ShownNode, Topology};
 pub use operating::map::view::{NodeRow, PlanRow, Presence, Reason};
 pub use operating::recording::record_events;
 pub use operating::sentinel::HostMasters;
+pub use operating::services::config_edits::{ConfigEdits, ConfigPart, ConfigRecord, ConfigValues};
 pub use operating::services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use operating::services::leaving::Leaving;
 pub use operating::services::settings::ClusterSettings;

@@ -1,6 +1,7 @@
-//! A cluster's first users and passwords: section `[access]`.
+//! Users, passwords and protected mode: section `[access]`.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde::de::Error;
@@ -38,21 +39,39 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// The first users. They never replace a password that the cluster has.
-#[derive(Debug, Clone, Default, PartialEq, Deserialize)]
+/// The users that a node supplies to its cluster, and whom it serves while there is no password.
+#[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccessSection {
     /// The password of the user `default`; empty: none.
     pub requirepass: Secret,
     /// The file of `ACL LOAD` and `ACL SAVE`; empty: none.
     pub acl_file: PathBuf,
+    /// Whether only loopback is served while the user `default` needs no password.
+    pub protected_mode: bool,
+}
+
+impl Default for AccessSection {
+    fn default() -> AccessSection {
+        AccessSection {
+            requirepass: Secret::default(),
+            acl_file: PathBuf::new(),
+            protected_mode: true,
+        }
+    }
 }
 
 impl AccessSection {
     /// Whether there is a password or an ACL file.
     #[must_use]
     pub fn is_set(&self) -> bool {
-        *self != AccessSection::default()
+        !self.requirepass.reveal().is_empty() || self.file().is_some()
+    }
+
+    /// Whether protected mode applies to a client at this address.
+    #[must_use]
+    pub fn protects_from(&self, client: IpAddr) -> bool {
+        self.protected_mode && !client.to_canonical().is_loopback()
     }
 
     /// The ACL file, if there is one.

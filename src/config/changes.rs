@@ -52,6 +52,11 @@ impl Changes {
         !self.is_complete
     }
 
+    /// Whether the node's own file has this key, in any section.
+    pub(super) fn has(&self, key: &str) -> bool {
+        self.keys.iter().any(|(_, own, _)| own == key)
+    }
+
     /// The `token` that the node's cluster must have. Empty: any.
     #[must_use]
     pub fn token(&self) -> &str {

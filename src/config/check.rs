@@ -175,7 +175,6 @@ impl Config {
         check_archive("archive.dir".into(), &self.archive.dir)?;
         self.check_nodes()?;
         self.tls.check(&self.nodes)?;
-        self.peers.check(&self.tls)?;
         self.check_times()
     }
 

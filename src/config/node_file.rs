@@ -263,7 +263,6 @@ impl NodeFile {
         };
         check_node(&self.section, "node.", &mut BTreeMap::new())?;
         self.tls.check(std::slice::from_ref(&self.section))?;
-        self.peers.check(&self.tls)?;
         self.changes.check()?;
         let peer = self.section.peer_address();
         let listens_everywhere = |peer: SocketAddr| peer.ip().is_unspecified();

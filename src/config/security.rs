@@ -130,15 +130,6 @@ impl PeersSection {
             *file = dir.join(&*file);
         }
     }
-
-    /// Checks that there is something to prove.
-    pub(super) fn check(&self, tls: &TlsSection) -> Result<(), Wrong> {
-        if self.allow_unproven && self.secret_file.is_none() && !tls.covers(Port::Peer) {
-            let reason = "nodes prove nothing: set `secret_file`, or \"peer\" in `ports` under [tls]";
-            return bad("peers.allow_unproven", reason.into());
-        }
-        Ok(())
-    }
 }
 
 #[cfg(test)]
@@ -177,11 +168,6 @@ mod tests {
             (FILES, "", "tls.certificate: no port uses it"),
             (&peer, "", "tls.authority: must be set"),
             ("ports = [\"redis\"]\n", "", "unknown variant `redis`"),
-            (
-                "",
-                "allow_unproven = true\n",
-                "peers.allow_unproven: nodes prove nothing",
-            ),
         ] {
             let error = with(tls, peers).expect_err(expected);
             assert!(error.contains(expected), "{expected:?} not in {error:?}");

@@ -34,8 +34,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Refusals are logged once in this time.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(60);
 
-/// Checks a connection, and returns the one to use from then on.
-pub(super) type Check = Arc<dyn Fn(Stream) -> BoxFuture<'static, io::Result<Stream>> + Send + Sync>;
+/// Checks a connection from an address, and returns the one to use from then on.
+pub(super) type Check =
+    Arc<dyn Fn(Stream, SocketAddr) -> BoxFuture<'static, io::Result<Stream>> + Send + Sync>;
 
 type Accepted = (Stream, SocketAddr);
 
@@ -167,7 +168,7 @@ impl Checks {
     }
 
     async fn check(&self, stream: Stream, from: SocketAddr) {
-        let checked = timeout(CHECK_TIMEOUT, (self.check)(stream)).await;
+        let checked = timeout(CHECK_TIMEOUT, (self.check)(stream, from)).await;
         match checked.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
             Ok(stream) => {
                 CHECKED_MAX.note_if(self.passed.capacity() == 0);
@@ -221,7 +222,7 @@ mod tests {
     async fn silent_connections_delay_nobody_and_are_given_up() {
         let (connecting, incoming) = mpsc::channel(CHECKS_MAX.get());
         let listener = Listener::Simulated(Arc::new(Incoming(tokio::sync::Mutex::new(incoming))));
-        let check: Check = Arc::new(|mut stream: Stream| {
+        let check: Check = Arc::new(|mut stream: Stream, _| {
             let speaks = async move { stream.read_u8().await.map(|_| stream) };
             speaks.boxed()
         });
@@ -258,7 +259,7 @@ mod tests {
         let door = Door::open(
             listener,
             Caller::Client,
-            Arc::new(|stream| async { Ok(stream) }.boxed()),
+            Arc::new(|stream, _| async { Ok(stream) }.boxed()),
         );
         for _ in 0..count {
             connecting

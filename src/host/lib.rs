@@ -70,11 +70,11 @@ pub use net::{
     listen,
 };
 #[cfg(feature = "server")]
-pub use node_network::{NodeNetwork, Proofs};
+pub use node_network::{MemberKeys, Membership, NodeNetwork, Proofs};
 #[cfg(feature = "server")]
 pub use renewal::{Renewable, keep_fresh};
 #[cfg(feature = "server")]
-pub use secret::{PROOF_MARK, Secrets};
+pub use secret::{PASSWORD_MARK, PROOF_MARK, Secrets};
 #[cfg(feature = "server")]
 pub use stripes::Stripes;
 pub use tasks::{BoxFuture, gate_tasks, requeue, spawn, spawn_unless_ending};

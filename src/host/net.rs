@@ -1,7 +1,7 @@
 //! Sockets: the operating system's TCP, or a simulation's replacement.
 
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -47,6 +47,11 @@ pub trait Network: Send + Sync {
     /// [`FRAGMENT_BYTES`].
     fn fragment_bytes(&self) -> usize {
         FRAGMENT_BYTES
+    }
+
+    /// Whether only this machine has an address, so that a node there needn't prove anything. A simulation may say so of all its hosts.
+    fn is_loopback(&self, ip: IpAddr) -> bool {
+        ip.to_canonical().is_loopback()
     }
 
     /// Whether nodes may connect through a third one. Simulations of partial partitions forbid it, or these wouldn't last.
@@ -208,6 +213,12 @@ impl Stream {
             Stream::Tls(stream) => stream.below().keep_alive(after),
             Stream::Simulated(_) => Ok(()),
         }
+    }
+
+    /// Whether the other side has shown a certificate that was accepted.
+    #[must_use]
+    pub fn is_certified(&self) -> bool {
+        matches!(self, Stream::Tls(stream) if stream.is_certified())
     }
 
     /// The common name in the certificate of the other side, if it has shown one that was accepted.

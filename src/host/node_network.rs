@@ -1,25 +1,54 @@
-//! The network between the nodes of a cluster, if they have to prove that they belong to it: by certificates, a secret, or both.
+//! The network between the nodes of a cluster, on which they prove that they belong to it: by certificates, a secret, or both. Nodes that
+//! have neither use the keys of their [`Membership`], unless they meet on loopback.
 //!
 //! Whoever uses it gets only connections on which that has happened. So a stranger at the port for nodes reaches nothing behind it.
 
 use std::io::{self, Cursor, ErrorKind};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
+use ring::hmac;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::door::{Check, Door};
 use super::files::Caller;
 use super::net::{Listener, Network, Stream};
-use super::secret::{Me, PROOF_MARK, Secrets};
+use super::secret::{BY_PASSWORD, Me, PASSWORD_MARK, PROOF_MARK, Secrets, key};
 use super::tls::Credentials;
 use quorate_base::NodeId;
 
 /// A stranger's message is read up to this size before the connection is closed, or the answer might not arrive.
 const STRANGER_BYTES: usize = 1024;
+
+const NO_KEYS: &str = "protected mode: a node links beyond loopback only with the cluster's credentials, and this one has none. Set \
+                       `requirepass` (QUORATE_REQUIREPASS) to the cluster's password, or see docs/security.md";
+
+/// What nodes without certificates or a secret can prove to each other.
+pub struct MemberKeys {
+    /// Each of them is accepted. Only the first few are offered.
+    pub keys: Vec<Vec<u8>>,
+    /// Whether a node beyond loopback has to know one.
+    pub are_required: bool,
+}
+
+impl MemberKeys {
+    fn for_proofs(&self) -> Vec<hmac::Key> {
+        self.keys.iter().map(|secret| key(secret)).collect()
+    }
+}
+
+/// Gives a node's current [`MemberKeys`].
+pub trait Membership: Send + Sync {
+    /// May wait, until the node has read its data directory.
+    fn keys(&self) -> BoxFuture<'_, MemberKeys>;
+    /// Waits until a proof from this address may be checked, to slow down guessing.
+    fn pass(&self, from: SocketAddr) -> BoxFuture<'_, ()>;
+    /// Notes a wrong proof.
+    fn note_failure(&self, from: SocketAddr);
+}
 
 /// What nodes have to show each other. Nothing, by default.
 #[derive(Clone, Default)]
@@ -27,8 +56,49 @@ pub struct Proofs {
     /// Their certificates. Connections are encrypted, too.
     pub credentials: Option<Arc<Credentials>>,
     pub secrets: Option<Arc<Secrets>>,
+    /// Counts in the place of both, and while they are optional.
+    pub membership: Option<Arc<dyn Membership>>,
     /// Also accepts nodes that show nothing, for the time in which a running cluster gets certificates or a secret.
     pub optional: bool,
+}
+
+impl Proofs {
+    fn are_configured(&self) -> bool {
+        self.credentials.is_some() || self.secrets.is_some()
+    }
+
+    fn membership(&self) -> Option<&dyn Membership> {
+        let counts = self.optional || !self.are_configured();
+        self.membership.as_deref().filter(|_| counts)
+    }
+}
+
+/// Waits for the first byte of a connection, and leaves it unread.
+async fn peek(mut stream: Stream) -> io::Result<(Stream, u8)> {
+    if let Stream::Tcp(tcp) = &stream {
+        let mut first = [0];
+        if tcp.peek(&mut first).await? == 0 {
+            return Err(ErrorKind::UnexpectedEof.into());
+        }
+        return Ok((stream, first[0]));
+    }
+    let first = stream.read_u8().await?;
+    let (read, write) = tokio::io::split(stream);
+    let whole = tokio::io::join(Cursor::new([first]).chain(read), write);
+    Ok((Stream::Simulated(Box::new(whole)), first))
+}
+
+/// Tells a node that has proved nothing what it needs.
+async fn turn_away(mut stream: Stream, mark: [u8; 4], what: &str) -> io::Result<Stream> {
+    // A message follows its length in another packet.
+    stream.read_u32().await?;
+    stream
+        .read_buf(&mut Vec::<u8>::with_capacity(STRANGER_BYTES))
+        .await?;
+    stream.write_all(&mark).await?;
+    stream.shutdown().await?;
+    let why = format!("peer authentication failed: it did not prove that it knows the cluster's {what}");
+    Err(io::Error::new(ErrorKind::PermissionDenied, why))
 }
 
 /// A [`Network`] for the connections between nodes.
@@ -60,39 +130,48 @@ impl NodeNetwork {
         }
     }
 
-    async fn accept(&self, stream: Stream) -> io::Result<Stream> {
-        let Proofs {
-            credentials,
-            secrets,
-            optional,
-        } = &self.proofs;
-        let mut stream = match credentials {
-            Some(credentials) => credentials.accept_node(stream, *optional).await?,
+    async fn accept(&self, stream: Stream, from: SocketAddr) -> io::Result<Stream> {
+        let (optional, secrets) = (self.proofs.optional, &self.proofs.secrets);
+        let stream = match &self.proofs.credentials {
+            Some(credentials) => credentials.accept_node(stream, optional).await?,
             None => stream,
         };
-        let Some(secrets) = secrets else {
-            return Ok(stream);
-        };
-        let mut first = [0; PROOF_MARK.len()];
-        stream.read_exact(&mut first).await?;
-        if first == PROOF_MARK {
-            secrets.accept(&mut stream, self.me()).await?;
+        let membership = self.proofs.membership();
+        if secrets.is_none() && membership.is_none() {
             return Ok(stream);
         }
-        if *optional {
-            // Gives back what was read.
-            let (read, write) = tokio::io::split(stream);
-            let whole = tokio::io::join(Cursor::new(first).chain(read), write);
-            return Ok(Stream::Simulated(Box::new(whole)));
+        // No other greeting begins like one of the marks.
+        let (mut stream, first) = peek(stream).await?;
+        if let Some(secrets) = secrets.as_ref().filter(|_| first == PROOF_MARK[0]) {
+            stream.read_u32().await?;
+            return secrets.accept(&mut stream, self.me()).await.map(|()| stream);
         }
-        stream
-            .read_buf(&mut Vec::<u8>::with_capacity(STRANGER_BYTES))
-            .await?;
-        // Tells a node without a secret that it needs one.
-        stream.write_all(&PROOF_MARK).await?;
-        stream.shutdown().await?;
-        let why = "peer authentication failed: it did not prove that it knows the cluster's secret";
-        Err(io::Error::new(ErrorKind::PermissionDenied, why))
+        if let Some(membership) = membership.filter(|_| first == PASSWORD_MARK[0]) {
+            stream.read_u32().await?;
+            membership.pass(from).await;
+            let keys = membership.keys().await.for_proofs();
+            let accepted = BY_PASSWORD.accept(&mut stream, &keys, self.me()).await;
+            if matches!(&accepted, Err(e) if e.kind() == ErrorKind::PermissionDenied) {
+                membership.note_failure(from);
+            }
+            return accepted.map(|()| stream);
+        }
+        match membership {
+            _ if optional => Ok(stream),
+            None => turn_away(stream, PROOF_MARK, "secret").await,
+            Some(membership) if !self.is_loopback(from.ip()) && membership.keys().await.are_required => {
+                turn_away(stream, PASSWORD_MARK, "password").await
+            }
+            Some(_) => Ok(stream),
+        }
+    }
+
+    /// The member keys that count towards a node at this address.
+    async fn keys_for(&self, address: &str) -> Option<MemberKeys> {
+        let is_here = address
+            .parse()
+            .is_ok_and(|to: SocketAddr| self.is_loopback(to.ip()));
+        Some(self.proofs.membership().filter(|_| !is_here)?.keys().await)
     }
 
     /// Connects, and shows what the other side wants. If proofs are optional, leaves out what it doesn't understand.
@@ -100,6 +179,9 @@ impl NodeNetwork {
         let optional = self.proofs.optional;
         let mut credentials = self.proofs.credentials.as_ref();
         let mut secrets = self.proofs.secrets.as_ref();
+        let member = self.keys_for(address).await;
+        let needs_key = !optional && member.as_ref().is_some_and(|member| member.are_required);
+        let mut keys = member.map(|member| member.for_proofs()).unwrap_or_default();
         loop {
             let mut stream = self.below.connect(address).await?;
             if let Some(shown) = credentials {
@@ -112,13 +194,20 @@ impl NodeNetwork {
                     Err(e) => return Err(e),
                 }
             }
-            let Some(known) = secrets else {
+            if let Some(known) = secrets {
+                match known.connect(&mut stream, me).await {
+                    Err(_) if optional => secrets = None,
+                    proved => return proved.map(|()| stream),
+                }
+            } else if credentials.is_none() && !keys.is_empty() {
+                match BY_PASSWORD.connect(&mut stream, &keys, me).await {
+                    Err(_) if !needs_key => keys.clear(),
+                    proved => return proved.map(|()| stream),
+                }
+            } else if needs_key {
+                return Err(io::Error::other(NO_KEYS));
+            } else {
                 return Ok(stream);
-            };
-            match known.connect(&mut stream, me).await {
-                Ok(()) => return Ok(stream),
-                Err(_) if optional => secrets = None,
-                Err(e) => return Err(e),
             }
         }
     }
@@ -128,10 +217,13 @@ impl Network for NodeNetwork {
     fn bind(&self, address: SocketAddr) -> BoxFuture<'_, io::Result<Listener>> {
         Box::pin(async move {
             let listener = self.below.bind(address).await?;
+            if self.is_loopback(address.ip()) && !self.proofs.are_configured() {
+                return Ok(listener);
+            }
             let network = self.clone();
-            let check: Check = Arc::new(move |stream: Stream| {
+            let check: Check = Arc::new(move |stream: Stream, from| {
                 let network = network.clone();
-                async move { network.accept(stream).await }.boxed()
+                async move { network.accept(stream, from).await }.boxed()
             });
             Ok(Listener::Guarded(Door::open(listener, Caller::Peer, check)))
         })
@@ -157,6 +249,10 @@ impl Network for NodeNetwork {
 
     fn fragment_bytes(&self) -> usize {
         self.below.fragment_bytes()
+    }
+
+    fn is_loopback(&self, ip: IpAddr) -> bool {
+        self.below.is_loopback(ip)
     }
 
     fn has_detours(&self) -> bool {

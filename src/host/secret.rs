@@ -1,4 +1,5 @@
-//! Nodes prove to each other that they know their cluster's secret, without sending it.
+//! Nodes prove to each other that they know a key of their cluster, without sending it: the secret in a file, or else one of the keys
+//! that [`Membership`](super::Membership) gives.
 //!
 //! ```text
 //!  connecting node ─ greeting ─▶ accepting node
@@ -8,7 +9,7 @@
 //! ```
 //!
 //! A greeting has a random number, the node's id and its cluster's id. A proof is an HMAC-SHA256 of both greetings and the side that proves,
-//! with the secret as the key. All messages have a fixed size, so a stranger can make a node keep no more than these.
+//! with the key. All messages have a fixed size, so a stranger can make a node keep no more than these.
 //!
 //! The connection itself isn't protected: whoever can change packets between the nodes can take it over afterwards. TLS prevents that.
 
@@ -28,6 +29,8 @@ use quorate_base::NodeId;
 
 /// The first four bytes of a greeting. Nodes without a secret take them for the length of a message, and refuse that.
 pub const PROOF_MARK: [u8; 4] = *b"KNOW";
+/// The same for the keys of a cluster that has no secret.
+pub const PASSWORD_MARK: [u8; 4] = *b"PASS";
 /// Version of the messages here.
 const VERSION: u8 = 1;
 const GREETING_BYTES: usize = PROOF_MARK.len() + 1 + 32 + 8 + 16;
@@ -35,6 +38,39 @@ const PROOF_BYTES: usize = 32;
 /// Secrets that are accepted at the same time, so that nodes can get a new one in turn.
 const SECRETS_MAX: usize = 2;
 const SECRET_BYTES_MIN: usize = 32;
+
+/// What differs between the handshakes for the two kinds of keys.
+pub(super) struct Handshake {
+    mark: [u8; 4],
+    /// How many proofs each side sends.
+    proofs: usize,
+    /// The kind of the errors below. After `PermissionDenied`, callers conclude that no node of their cluster is there.
+    kind: io::ErrorKind,
+    /// The errors if the other side doesn't speak this handshake, refuses this node's proofs, and has wrong ones.
+    unasked: &'static str,
+    refused: &'static str,
+    wrong: &'static str,
+}
+
+const BY_SECRET: Handshake = Handshake {
+    mark: PROOF_MARK,
+    proofs: SECRETS_MAX,
+    kind: io::ErrorKind::PermissionDenied,
+    unasked: "it doesn't ask for the cluster's secret: set `secret_file` there, too",
+    refused: "its secret differs from this node's: compare the files that `secret_file` names",
+    wrong: "it doesn't know the cluster's secret",
+};
+
+/// A node with another password may well be a member: this node's config may be outdated.
+pub(super) const BY_PASSWORD: Handshake = Handshake {
+    mark: PASSWORD_MARK,
+    proofs: 4,
+    kind: io::ErrorKind::Other,
+    unasked: "it takes no password from nodes. If it has TLS or a `secret_file` for its peers, give this node the same. If it runs 0.4.0 or \
+              listens on loopback, set `allow_unproven = true` under [peers] here (docs/security.md)",
+    refused: "it doesn't accept this node's password: set `requirepass` (QUORATE_REQUIREPASS) to the cluster's current one",
+    wrong: "it doesn't know the cluster's password",
+};
 
 /// A cluster's secrets, from a file with one or two lines.
 pub struct Secrets {
@@ -76,29 +112,22 @@ fn parse(text: Vec<u8>) -> Result<Known, String> {
             "has a secret of less than {SECRET_BYTES_MIN} characters. Generate one with: openssl rand -hex 32"
         ));
     }
-    let key = |secret: &&[u8]| hmac::Key::new(hmac::HMAC_SHA256, secret);
-    let keys = secrets.iter().map(key).collect();
+    let keys = secrets.iter().copied().map(key).collect();
     Ok(Known { text, keys })
+}
+
+pub(super) fn key(secret: &[u8]) -> hmac::Key {
+    hmac::Key::new(hmac::HMAC_SHA256, secret)
 }
 
 fn refused(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-/// The error for a side that has closed the connection instead of saying what was expected.
-fn closed(why: &'static str) -> impl Fn(io::Error) -> io::Error {
-    move |error| match error.kind() {
-        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-            refused(why)
-        }
-        _ => error,
-    }
-}
-
 impl Me {
-    fn greeting(self) -> Vec<u8> {
+    fn greeting(self, mark: [u8; 4]) -> Vec<u8> {
         let mut greeting = Vec::with_capacity(GREETING_BYTES);
-        greeting.extend(PROOF_MARK);
+        greeting.extend(mark);
         greeting.push(VERSION);
         for _ in 0..4 {
             greeting.extend(random_u64().to_be_bytes());
@@ -123,23 +152,87 @@ impl Me {
     }
 }
 
-impl Known {
-    /// A proof with each secret. If there is only one, it is given twice.
-    fn prove(&self, side: Side, greetings: &[u8]) -> Vec<u8> {
-        let said = side.of(greetings);
-        let keys = self.keys.first().into_iter().chain(self.keys.last());
-        keys.flat_map(|key| hmac::sign(key, &said).as_ref().to_vec())
+impl Handshake {
+    /// A proof with each of the first keys. If there are too few, they are repeated.
+    fn prove(&self, keys: &[hmac::Key], said: &[u8]) -> Vec<u8> {
+        let keys = keys.iter().cycle().take(self.proofs);
+        keys.flat_map(|key| hmac::sign(key, said).as_ref().to_vec())
             .collect()
     }
 
-    fn accepts(&self, side: Side, greetings: &[u8], proofs: &[u8]) -> bool {
-        let said = side.of(greetings);
-        let is_right = |proof: &[u8]| {
-            self.keys
-                .iter()
-                .any(|key| hmac::verify(key, &said, proof).is_ok())
+    /// Reads the other side's proofs, and returns the key of a right one.
+    async fn verify<'k>(
+        &self,
+        stream: &mut Stream,
+        keys: &'k [hmac::Key],
+        said: &[u8],
+    ) -> io::Result<Option<&'k hmac::Key>> {
+        let mut proofs = vec![0; self.proofs * PROOF_BYTES];
+        stream.read_exact(&mut proofs).await?;
+        let is_proved = |key: &&hmac::Key| {
+            let mut each = proofs.chunks(PROOF_BYTES);
+            each.any(|proof| hmac::verify(key, said, proof).is_ok())
         };
-        proofs.chunks(PROOF_BYTES).any(is_right)
+        Ok(keys.iter().find(is_proved))
+    }
+
+    /// The error for a side that has closed the connection instead of saying what was expected.
+    fn closed(&self, error: io::Error, why: &'static str) -> io::Error {
+        match error.kind() {
+            io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
+                io::Error::new(self.kind, why)
+            }
+            _ => error,
+        }
+    }
+
+    /// Proves to a node that this one knows one of its keys, and has it do the same. `keys` must not be empty.
+    ///
+    /// # Errors
+    /// The other side has none of these keys; or the connection broke.
+    pub(super) async fn connect(&self, stream: &mut Stream, keys: &[hmac::Key], me: Me) -> io::Result<()> {
+        let mine = me.greeting(self.mark);
+        stream.write_all(&mine).await?;
+        let mut theirs = [0; GREETING_BYTES];
+        let (mark, rest) = theirs.split_at_mut(self.mark.len());
+        let read = stream.read_exact(mark).await;
+        read.map_err(|e| self.closed(e, self.unasked))?;
+        if *mark != self.mark {
+            return Err(io::Error::new(self.kind, self.unasked));
+        }
+        stream.read_exact(rest).await?;
+        me.check(&theirs)?;
+        let greetings = [&mine[..], &theirs].concat();
+        let proofs = self.prove(keys, &Side::Connecting.of(&greetings));
+        stream.write_all(&proofs).await?;
+        let proved = self.verify(stream, keys, &Side::Accepting.of(&greetings)).await;
+        match proved.map_err(|e| self.closed(e, self.refused))? {
+            Some(_) => Ok(()),
+            None => Err(io::Error::new(self.kind, self.refused)),
+        }
+    }
+
+    /// The other side of [`Handshake::connect`]. The mark has been read.
+    ///
+    /// # Errors
+    /// `PermissionDenied`: the other side knows none of these keys, or is of another cluster. Or the connection broke.
+    pub(super) async fn accept(&self, stream: &mut Stream, keys: &[hmac::Key], me: Me) -> io::Result<()> {
+        let mine = me.greeting(self.mark);
+        let mut theirs = [0; GREETING_BYTES];
+        theirs[..self.mark.len()].copy_from_slice(&self.mark);
+        stream.read_exact(&mut theirs[self.mark.len()..]).await?;
+        // Before the check, so that the other side can say what is wrong, too.
+        stream.write_all(&mine).await?;
+        me.check(&theirs)?;
+        let greetings = [&theirs[..], &mine].concat();
+        let proved = self
+            .verify(stream, keys, &Side::Connecting.of(&greetings))
+            .await?;
+        // Only with the key that the other side has proved, so that it can't try out the others.
+        let key = std::slice::from_ref(proved.ok_or_else(|| refused(self.wrong))?);
+        let proofs = self.prove(key, &Side::Accepting.of(&greetings));
+        stream.write_all(&proofs).await?;
+        stream.flush().await
     }
 }
 
@@ -171,61 +264,14 @@ impl Secrets {
         Arc::clone(&self.now.read())
     }
 
-    /// Proves to a node that this one knows the secret, and has it do the same.
-    ///
-    /// # Errors
-    /// The other side has no secret, or another one; or the connection broke.
+    /// [`Handshake::connect`] with these secrets.
     pub(super) async fn connect(&self, stream: &mut Stream, me: Me) -> io::Result<()> {
-        let (known, mine) = (self.known(), me.greeting());
-        stream.write_all(&mine).await?;
-        let mut theirs = [0; GREETING_BYTES];
-        let (mark, rest) = theirs.split_at_mut(PROOF_MARK.len());
-        let no_secret = "it doesn't ask for the cluster's secret: set `secret_file` there, too";
-        stream.read_exact(mark).await.map_err(closed(no_secret))?;
-        if *mark != PROOF_MARK {
-            return Err(refused(no_secret));
-        }
-        stream.read_exact(rest).await?;
-        me.check(&theirs)?;
-        let greetings = [&mine[..], &theirs].concat();
-        stream
-            .write_all(&known.prove(Side::Connecting, &greetings))
-            .await?;
-        let mut proofs = [0; SECRETS_MAX * PROOF_BYTES];
-        let other_secret = "its secret differs from this node's: compare the files that `secret_file` names";
-        stream
-            .read_exact(&mut proofs)
-            .await
-            .map_err(closed(other_secret))?;
-        if known.accepts(Side::Accepting, &greetings, &proofs) {
-            Ok(())
-        } else {
-            Err(refused(other_secret))
-        }
+        BY_SECRET.connect(stream, &self.known().keys, me).await
     }
 
-    /// The other side of [`Secrets::connect`]. The first bytes, which must be [`PROOF_MARK`], have been read.
-    ///
-    /// # Errors
-    /// The other side doesn't know the secret; or the connection broke.
+    /// [`Handshake::accept`] with these secrets.
     pub(super) async fn accept(&self, stream: &mut Stream, me: Me) -> io::Result<()> {
-        let (known, mine) = (self.known(), me.greeting());
-        let mut theirs = [0; GREETING_BYTES];
-        theirs[..PROOF_MARK.len()].copy_from_slice(&PROOF_MARK);
-        stream.read_exact(&mut theirs[PROOF_MARK.len()..]).await?;
-        // Before the check, so that the other side can say what is wrong, too.
-        stream.write_all(&mine).await?;
-        me.check(&theirs)?;
-        let greetings = [&theirs[..], &mine].concat();
-        let mut proofs = [0; SECRETS_MAX * PROOF_BYTES];
-        stream.read_exact(&mut proofs).await?;
-        if !known.accepts(Side::Connecting, &greetings, &proofs) {
-            return Err(refused("it doesn't know the cluster's secret"));
-        }
-        stream
-            .write_all(&known.prove(Side::Accepting, &greetings))
-            .await?;
-        stream.flush().await
+        BY_SECRET.accept(stream, &self.known().keys, me).await
     }
 }
 

@@ -15,6 +15,7 @@ use quorate_base::bounds::{REPLACED_CLUSTERS_MAX, SHARD_ACTIONS_MAX};
 
 const AUTO_SHARDS: &str = ".auto-shards";
 const SHARD_ACTIONS: &str = ".shard-actions";
+const CONFIG_EDITS: &str = ".config-edits";
 const REPLACED: &str = ".replaced-clusters";
 
 /// A split, merge or move of slots that the cluster has begun by itself.
@@ -49,6 +50,13 @@ impl SettingsChange {
     pub fn auto_shards(is_on: bool) -> SettingsChange {
         SettingsChange::Values([(AUTO_SHARDS.to_owned(), Some(is_on.to_string()))].into())
     }
+
+    /// Stores values from an edited config, with the new [`StoredSettings::config_edits`].
+    #[must_use]
+    pub fn of_config(mut values: BTreeMap<String, Option<String>>, edits: String) -> SettingsChange {
+        values.insert(CONFIG_EDITS.into(), Some(edits));
+        SettingsChange::Values(values)
+    }
 }
 
 impl StoredSettings {
@@ -70,6 +78,12 @@ impl StoredSettings {
     #[must_use]
     pub fn auto_shards(&self) -> Option<bool> {
         self.values.get(AUTO_SHARDS)?.parse().ok()
+    }
+
+    /// The note on which edits of config files have been applied.
+    #[must_use]
+    pub fn config_edits(&self) -> &str {
+        self.values.get(CONFIG_EDITS).map_or("", String::as_str)
     }
 
     /// The last actions, the newest first.

@@ -6,6 +6,7 @@
 //! Change feeds are registered here too, under names that no user can have, because a user's right to a feed's key depends on its filter.
 //! So is the fact that the cluster is a standby, which takes the right to write from all users. Like any change of the users, that holds on
 //! all nodes when it is acknowledged.
+//! Notes that have to change together with the users are stored in the same way.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +24,9 @@ const FEED: &str = "feed ";
 const ONLY_FEEDS: &str = "feed only";
 /// An entry that is there while the cluster is a standby. It is named like a feed, so that release 0.4.0 doesn't take it for a user.
 const STANDBY: &str = "feed standby";
+
+/// The names of notes begin with this. A note's first rule is empty, so that no release takes it for a feed.
+const NOTE: &str = "feed note ";
 
 fn is_feed(name: &[u8]) -> bool {
     name.starts_with(FEED.as_bytes())
@@ -155,6 +159,26 @@ impl Users {
         change
     }
 
+    /// The text of a note.
+    #[must_use]
+    pub fn note(&self, name: &str) -> Option<&Bytes> {
+        self.by_name
+            .get(format!("{NOTE}{name}").as_bytes())?
+            .rules
+            .0
+            .get(1)
+    }
+
+    /// Adds a note to a change of these users. Notes alone don't make the users count as [set](Users::are_set).
+    pub fn add_note(&self, change: &mut UsersChange, name: &str, text: Bytes) {
+        let mut changed = change.put.keys().chain(&change.removed);
+        if !self.are_set() && changed.all(|name| is_feed(name)) {
+            change.put.insert(ONLY_FEEDS.into(), UserRules::default());
+        }
+        let rules = UserRules(vec![Bytes::new(), text]);
+        change.put.insert(format!("{NOTE}{name}").into(), rules);
+    }
+
     /// Approximate size in bytes, for limits.
     #[must_use]
     pub fn weight(&self) -> usize {
@@ -239,6 +263,19 @@ mod tests {
         assert_eq!(users.feeds().collect::<Vec<_>>(), [filter]);
         assert!(users.change(users.without_feeds(3, &[7])));
         assert!(users.are_set() && users.feeds().next().is_none());
+    }
+
+    #[test]
+    fn notes_are_neither_users_nor_feeds() {
+        let mut users = Users::default();
+        for (from, put) in [(0, &[][..]), (1, &["ann"])] {
+            let mut change = change(from, from, &[], put);
+            users.add_note(&mut change, "count", from.to_string().into());
+            assert!(users.change(change));
+            assert_eq!(users.note("count"), Some(&Bytes::from(from.to_string())));
+            assert_eq!((users.are_set(), users.iter().count()), (from == 1, put.len()));
+            assert_eq!(users.all_feeds().count(), 0);
+        }
     }
 
     #[test]

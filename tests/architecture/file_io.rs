@@ -16,7 +16,7 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     journal.read( journal.space() disk.space() .keep_start_reserve( .keep_state( snapshots.create( snapshots.tidy( claim.read( claim.verify( \
     snapshot::write( snapshot::copy( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
-    last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
+    last_config( keep_config( last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
     check_records( check_watermark( open_snapshots( read_directory( intact_store( \
     inspection.faults( data_obstacles( journal.verify( archive.measure( check_files(";
 
@@ -49,7 +49,9 @@ const MAY_WAIT: &[(&str, &str)] = &[
         "join_within come_back look_for_cluster",
     ),
     ("cluster/operating/start/salvage.rs", "*"),
-    ("gateway/server/node.rs", "listen run"),
+    ("gateway/server/node.rs", "run"),
+    ("gateway/server/ports.rs", "listen"),
+    ("gateway/server/security.rs", "between_nodes"),
     // It writes only when the node ends.
     ("raft/halting/gate.rs", "drop"),
 ];

@@ -14,6 +14,7 @@ use test_support::wire::{Client, Reply, TIMEOUT};
 
 use crate::in_process;
 
+mod edited_configs;
 mod first_password;
 
 pub fn call(client: &mut Client, request: &str) -> Reply {

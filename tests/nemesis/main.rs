@@ -197,6 +197,7 @@ fn equip(nodes: &mut Nodes, network: Option<&Network>, node: u64) {
         env: std::env::var("NEMESIS_LOG")
             .into_iter()
             .map(|log| ("QUORATE_LOG".into(), log))
+            .chain([("QUORATE_PROTECTED_MODE".into(), "false".into())])
             .collect(),
     };
     nodes.launches.insert(node, launch);

@@ -46,6 +46,7 @@ pub struct Host {
     pub fragment_bytes: usize,
     pub paused_peers: PausedPeers,
     detours: bool,
+    scenario: Scenario,
     /// The share of the time in which its threads seem to work.
     busy_percent: u32,
     /// Its disk fails, so the node may end by itself.
@@ -129,6 +130,7 @@ impl Host {
             flush_ms: Arc::new(AtomicU64::new(profile.flush_ms)),
             paused_peers: PausedPeers::default(),
             detours: profile.detours,
+            scenario: profile.scenario,
             busy_percent: if profile.scenario == Scenario::Sharding {
                 50
             } else {
@@ -165,6 +167,7 @@ impl Host {
                 paused_peers: self.paused_peers.clone(),
                 fragment_bytes: self.fragment_bytes,
                 detours: self.detours,
+                is_exposed: self.scenario == Scenario::Credentials,
             }),
             open_disk: Arc::new(move || {
                 let disk: Arc<dyn Disk> = Arc::new(disk.clone());

@@ -65,6 +65,10 @@ hunts! {
         first_step_writes: 0, "not exactly once: a late copy";
         unanswered_writes_ignored: 0, "not exactly once: a late copy";
     }
+    OF_CREDENTIALS {
+        config_edit_repeated: 0, "a revoked password is back";
+        member_key_unused: 0, "a member is cut off";
+    }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";
         term_without_entry: 10, REPLACED | "a lost write";

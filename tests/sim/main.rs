@@ -32,6 +32,7 @@ mod client;
 mod closing;
 mod connections;
 mod contention;
+mod credentials;
 mod crowding;
 mod deciding;
 mod disk;

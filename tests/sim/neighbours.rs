@@ -94,7 +94,7 @@ impl World<'_> {
         }
     }
 
-    fn run_program(&mut self, host: usize, program: Program) {
+    pub fn run_program(&mut self, host: usize, program: Program) {
         self.crash(host);
         *self.hosts[host].program.borrow_mut() = Some(program);
         self.start_node(host);

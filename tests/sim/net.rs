@@ -98,6 +98,8 @@ pub struct SimNetwork {
     pub paused_peers: PausedPeers,
     pub fragment_bytes: usize,
     pub detours: bool,
+    /// Whether nodes have to prove to each other that they are members. That lengthens each link's greeting.
+    pub is_exposed: bool,
 }
 
 impl SimNetwork {
@@ -120,6 +122,10 @@ impl SimNetwork {
 impl Network for SimNetwork {
     fn fragment_bytes(&self) -> usize {
         self.fragment_bytes
+    }
+
+    fn is_loopback(&self, _: IpAddr) -> bool {
+        !self.is_exposed
     }
 
     fn has_detours(&self) -> bool {

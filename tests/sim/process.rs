@@ -132,7 +132,7 @@ pub fn node_file(host: u64, seeds: impl IntoIterator<Item = u64>, token: &str) -
         format!("[cluster]\ntoken = {token:?}\n")
     };
     let text = format!(
-        "{own}[node]\nclient = \"{client}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\ndata_dir = \"unused\"\njoin = {seeds:?}\n"
+        "{own}[access]\nprotected_mode = false\n[node]\nclient = \"{client}\"\npeer = \"{peer}\"\nadmin = \"{admin}\"\ndata_dir = \"unused\"\njoin = {seeds:?}\n"
     );
     NodeFile::parse(&text, "node.toml").expect("a valid file")
 }

@@ -140,6 +140,8 @@ pub enum Scenario {
     UsersCutOff,
     /// A node is paused or cut off while the first password is set (`first_password.rs`).
     FirstPassword { pauses: bool },
+    /// Passwords are changed by commands and in configs, while nodes restart (`credentials.rs`).
+    Credentials,
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
     /// The cluster chooses its number of shards (`sharding.rs`).
@@ -459,6 +461,7 @@ pub fn config(profile: &Profile) -> Config {
     }
     config.cluster.coordinators = profile.coordinators;
     config.cluster.virtual_nodes = 16;
+    config.access.protected_mode = false;
     config.cluster.reads = profile.reads;
     config.limits.snapshot_log_bytes = profile.snapshot_log_bytes;
     config.timeouts.request_ms = 4000;

@@ -235,6 +235,11 @@ series! {
         draw: Profile::draw_first_password,
         events: [],
     }
+    OF_CREDENTIALS: revoked_passwords_stay_revoked_and_cut_no_member_off {
+        seeds: 2,
+        draw: Profile::draw_credentials,
+        events: [],
+    }
     OF_PAUSES: clusters_stay_consistent_while_nodes_are_paused {
         seeds: 1,
         draw: Profile::draw_pauses,

@@ -60,7 +60,9 @@ impl Fault {
                 format!("The archive of {node} fills its disk within {}", days(*count))
             }
             Fault::PasswordsIgnored(_) => {
-                format!("A password in the config of {node} is ignored, because the cluster has other users")
+                format!(
+                    "A password in the config of {node} is ignored, because the cluster's users are newer"
+                )
             }
             Fault::SlowDisk(ms) => format!("The disk of {node} is slow: fsync takes {ms} ms or more"),
             Fault::SlowLink(peer, ms) => {

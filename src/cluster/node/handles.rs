@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Node;
 use crate::operating::feeds::Feeds;
+use crate::operating::services::config_edits::ConfigRecord;
 use crate::operating::services::copying::Copier;
 use crate::operating::services::leaving::Leaving;
 use crate::operating::services::settings::ClusterSettings;
@@ -97,6 +98,11 @@ impl Node {
     #[must_use]
     pub fn users(&self) -> &KnownUsers {
         &self.node_state().users
+    }
+
+    #[must_use]
+    pub fn config_record(&self) -> &ConfigRecord {
+        &self.node_state().config_record
     }
 
     /// As `Executor::execute`.

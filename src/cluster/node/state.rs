@@ -15,6 +15,7 @@ use crate::health::Health;
 use crate::operating::activity::OwnActivity;
 use crate::operating::copies::Copies;
 use crate::operating::sentinel::HostMasters;
+use crate::operating::services::config_edits::ConfigRecord;
 use crate::operating::services::settings::LocalSettings;
 use crate::operating::upkeep::coverage::Coverage;
 use crate::operating::upkeep::lagging::Lagging;
@@ -136,6 +137,7 @@ pub(crate) struct NodeState {
     pub certificate: Arc<OnceLock<Arc<Credentials>>>,
     /// What would keep the node from starting again.
     pub obstacles: Obstacles,
+    pub config_record: Arc<ConfigRecord>,
     /// The mark of an import into the cluster.
     pub import_mark: KnownMark,
 }
@@ -205,6 +207,7 @@ impl NodeState {
             activity: Arc::default(),
             certificate: Arc::default(),
             obstacles: Obstacles::default(),
+            config_record: Arc::default(),
             import_mark: KnownMark::default(),
         }
     }

@@ -168,6 +168,22 @@ impl Config {
             .filter_map(|(key, value)| parse(key, value).ok());
         elsewhere.chain(known).collect()
     }
+
+    /// The values that this node's own file gives to settings, as they are stored. What a node inherits is left out: it follows whichever
+    /// bootstrap node runs, so a difference is no edit.
+    #[must_use]
+    pub fn own_settings(&self) -> BTreeMap<String, String> {
+        let mut values = self.setting_values();
+        // These have a value even if the file names none.
+        for setting in [Setting::MaxMemory, Setting::MaxMemoryPolicy, Setting::Reads] {
+            values.entry(setting).or_insert(setting.default_value().into());
+        }
+        if let Some(own) = self.own_changes() {
+            values.retain(|setting, _| own.has(&setting.name().replace('-', "_")));
+        }
+        let shown = |(setting, value): (Setting, SettingValue)| (setting.name().into(), setting.show(&value));
+        values.into_iter().map(shown).collect()
+    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,9 @@ use quorate_machine::users::Users;
 
 /// The user of connections that haven't named another.
 pub(crate) const DEFAULT: &str = "default";
+/// The names of the notes that are stored with the users.
+pub(super) const CONFIG_EDITS: &str = "config-edits";
+pub(super) const MEMBER_KEY: &str = "member-key";
 
 #[derive(Debug)]
 pub(crate) struct Account {
@@ -55,6 +58,10 @@ pub(crate) struct Accounts {
     pub are_set: bool,
     /// `default` is always there.
     by_name: BTreeMap<Bytes, Arc<Account>>,
+    /// See `configured.rs`.
+    pub(super) config_edits: Bytes,
+    /// See `members.rs`.
+    pub(super) member_key: Option<Bytes>,
 }
 
 impl Accounts {
@@ -80,6 +87,8 @@ impl Accounts {
         Accounts {
             version: users.version(),
             are_set: users.are_set(),
+            config_edits: users.note(CONFIG_EDITS).cloned().unwrap_or_default(),
+            member_key: users.note(MEMBER_KEY).cloned(),
             by_name,
         }
     }
@@ -140,10 +149,13 @@ pub(crate) struct Login {
     /// The version of the users that the account is from.
     version: u64,
     proof: Proof,
-    /// Whether the client has to authenticate before anything else.
+    /// Whether the client has to authenticate before anything else, or is shut out.
     pub is_stranger: bool,
     /// Whether the client has said that it is an import, which may write to a standby.
     pub is_importer: bool,
+    /// Whether protected mode applies to the client, and whether it refuses the client now, because `default` needs no password.
+    is_exposed: bool,
+    pub(super) is_shut_out: bool,
     /// Set at the first request, if the user has limits.
     pub(super) place: Option<Arc<ConnectionPermit>>,
 }
@@ -176,6 +188,8 @@ impl Login {
             proof: if asks { Proof::Missing } else { Proof::NotAsked },
             is_stranger: asks,
             is_importer: false,
+            is_exposed: false,
+            is_shut_out: false,
             place: None,
         }
     }
@@ -198,8 +212,28 @@ impl Login {
             proof: Proof::Shown,
             is_stranger: false,
             is_importer: false,
+            is_exposed: false,
+            is_shut_out: false,
             place: None,
         }
+    }
+
+    /// A new login by these accounts, if protected mode applies to its client.
+    #[must_use]
+    pub(crate) fn exposed(mut self, is_exposed: bool, accounts: &Accounts) -> Login {
+        self.is_exposed = is_exposed;
+        // Otherwise a client that was shut out would count as logged in once there is a password.
+        if is_exposed && self.proof == Proof::NotAsked {
+            self.proof = Proof::Missing;
+        }
+        self.judge(accounts);
+        self
+    }
+
+    fn judge(&mut self, accounts: &Accounts) {
+        let asks = accounts.ask_for_login();
+        self.is_shut_out = self.is_exposed && !asks;
+        self.is_stranger = self.is_shut_out || asks && self.proof == Proof::Missing;
     }
 
     #[must_use]
@@ -242,7 +276,7 @@ impl Login {
         }
         self.account = Arc::clone(account);
         self.version = accounts.version;
-        self.is_stranger = accounts.ask_for_login() && self.proof == Proof::Missing;
+        self.judge(accounts);
         true
     }
 }

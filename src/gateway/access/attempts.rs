@@ -58,8 +58,8 @@ impl Attempts {
         );
     }
 
-    /// Returns how many failures the client's address has had.
-    fn count(&self, client: &str) -> u32 {
+    /// Counts a failure, and returns how many the client's address has had.
+    pub(super) fn count(&self, client: &str) -> u32 {
         let Some(origin) = origin(client) else { return 1 };
         let now = Instant::now();
         let mut all = self.by_origin.lock();

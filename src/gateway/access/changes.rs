@@ -20,6 +20,8 @@ const TRIES: usize = 64;
 pub(crate) struct Edit {
     pub removed: Vec<Bytes>,
     pub put: BTreeMap<Bytes, User>,
+    /// The name and the text of a note that is stored with them.
+    pub note: Option<(&'static str, Bytes)>,
 }
 
 impl Edit {
@@ -31,6 +33,7 @@ impl Edit {
         Edit {
             removed: removed.map(|account| account.name.clone()).collect(),
             put: users.clone(),
+            note: None,
         }
     }
 
@@ -61,7 +64,7 @@ pub(crate) async fn change<T>(
         let accounts = Accounts::of(&users);
         let (edit, result) = edit(&accounts)?;
         let edit = edit.only_news(&accounts);
-        if edit.removed.is_empty() && edit.put.is_empty() {
+        if edit.removed.is_empty() && edit.put.is_empty() && edit.note.is_none() {
             // This may repeat a change that is stored, but has failed or still waits for some node. Its `OK` promises as much.
             if users.are_set() {
                 let spread = node.cluster_users().spread_users().await;
@@ -69,7 +72,7 @@ pub(crate) async fn change<T>(
             }
             return Ok(result);
         }
-        let change = UsersChange {
+        let mut change = UsersChange {
             number: random_u64(),
             from: users.version(),
             removed: edit.removed,
@@ -79,6 +82,9 @@ pub(crate) async fn change<T>(
                 .map(|(name, user)| (Bytes::copy_from_slice(&name), user.rules()))
                 .collect(),
         };
+        if let Some((name, text)) = edit.note {
+            users.add_note(&mut change, name, text);
+        }
         if USERS_BYTES_MAX.is_exceeded(users.weight() + change.weight()) {
             return Err(Reply::err(format!(
                 "ERR all users together may have {USERS_BYTES_MAX} bytes of rules"

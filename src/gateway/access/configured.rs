@@ -1,41 +1,88 @@
-//! What the users in a node's config do to those of the cluster. They close what is open, and never replace a password: nodes may have
-//! different or outdated configs, and a restart must not undo a change of a password.
+//! What the users in a node's config do to those of the cluster.
+//!
+//! What was edited in the config since the node's last start takes effect (`cluster/operating/services/config_edits.rs` tells why that
+//! undoes nothing newer). A user's login and its rights count separately, so an edit of its rights brings back no password. The rest of the
+//! config only closes what is open.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::accounts::{Accounts, DEFAULT};
+use super::accounts::{Accounts, CONFIG_EDITS, DEFAULT};
 use super::changes::{Edit, change};
 use super::file;
-use super::user::User;
+use super::user::{User, hashed};
 use quorate_base::Reply;
 use quorate_cluster::findings::Fault;
-use quorate_cluster::{Context, Node};
+use quorate_cluster::{ConfigEdits, ConfigPart, ConfigValues, Context, Node};
 use quorate_config::AccessSection;
 
 /// Pause before the cluster's users are tried again.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The users in a node's config, as it was at the start.
-pub(crate) struct Configured(BTreeMap<Bytes, User>);
+/// The users in a node's config.
+#[derive(Clone)]
+pub(crate) struct Configured {
+    pub(super) users: BTreeMap<Bytes, User>,
+    /// A fingerprint of each user's login, and of its rights if the ACL file has them.
+    values: ConfigValues,
+}
+
+fn login_key(name: &[u8]) -> String {
+    format!("login {}", name.escape_ascii())
+}
+
+fn rights_key(name: &[u8]) -> String {
+    format!("rights {}", name.escape_ascii())
+}
+
+fn fingerprint(user: &User) -> String {
+    String::from_utf8_lossy(&hashed(&user.rules().0.join(&b' '))).into_owned()
+}
+
+fn login_value(user: &User) -> String {
+    fingerprint(&User::created().with_login_of(user))
+}
 
 impl Configured {
     /// # Errors
     /// The ACL file can't be used.
     pub(crate) fn read(access: &AccessSection) -> Result<Configured, String> {
-        let mut users = access.file().map(file::load).transpose()?.unwrap_or_default();
+        let in_file = access.file().map(file::load).transpose()?;
+        Ok(Configured::of(access, in_file.unwrap_or_default()))
+    }
+
+    /// The config whose ACL file has these users.
+    pub(crate) fn of(access: &AccessSection, mut users: BTreeMap<Bytes, User>) -> Configured {
+        let rights = |(name, user): (&Bytes, &User)| {
+            (
+                rights_key(name),
+                fingerprint(&user.with_login_of(&User::created())),
+            )
+        };
+        let mut values: ConfigValues = users.iter().map(rights).collect();
         let password = access.requirepass.reveal();
         if !password.is_empty() {
             let default = users.entry(DEFAULT.into()).or_insert_with(User::unrestricted);
             file::require(default, password.as_bytes());
         }
-        Ok(Configured(users))
+        values.extend(
+            users
+                .iter()
+                .map(|(name, user)| (login_key(name), login_value(user))),
+        );
+        Configured { users, values }
     }
 
-    /// What the config changes about these users.
-    fn edit(&self, accounts: &Accounts) -> Edit {
+    /// What the config changes about these users although it wasn't edited.
+    fn closing(&self, accounts: &Accounts) -> Edit {
+        let edits = ConfigEdits::of(&accounts.config_edits);
+        // If an edit has opened or removed a user, this config is older than that.
+        let current = self.users.iter().filter(|(name, _)| {
+            let stored = accounts.get(name).map(|account| login_value(&account.user));
+            !edits.has(&login_key(name), stored.as_ref())
+        });
         let closed = |(name, wanted): (&Bytes, &User)| {
             let stored = &accounts.get(name)?.user;
             let user = if name == DEFAULT && *stored == User::unrestricted() {
@@ -45,10 +92,10 @@ impl Configured {
             };
             (stored.is_open() && user != *stored).then(|| (name.clone(), user))
         };
-        let mut put: BTreeMap<Bytes, User> = self.0.iter().filter_map(closed).collect();
+        let mut put: BTreeMap<Bytes, User> = current.clone().filter_map(closed).collect();
         // Once `default` is closed, the other users may be the only way in. At other times, those that are missing were deleted.
         if !accounts.are_set || put.contains_key(DEFAULT.as_bytes()) {
-            let missing = self.0.iter().filter(|(name, _)| accounts.get(name).is_none());
+            let missing = current.filter(|(name, _)| accounts.get(name).is_none());
             put.extend(missing.map(|(name, user)| (name.clone(), user.clone())));
         }
         Edit {
@@ -57,27 +104,78 @@ impl Configured {
         }
     }
 
+    /// What the config changes about these users, if the values with these keys were edited. `default` keeps what the config no longer
+    /// mentions, so that a variable that has come out empty opens nothing.
+    fn edit(&self, accounts: &Accounts, edited: &BTreeSet<String>) -> Edit {
+        let mut edit = self.closing(accounts);
+        for (name, wanted) in &self.users {
+            let is_edited = |key: String| edited.contains(&key) && self.values.contains_key(&key);
+            let stored = accounts.get(name).map(|account| &account.user);
+            let known = edit.put.get(name).or(stored);
+            let user = match (known, is_edited(login_key(name)), is_edited(rights_key(name))) {
+                (None, false, _) | (_, false, false) => continue,
+                (None, true, _) | (_, true, true) => wanted.clone(),
+                (Some(known), true, false) => known.with_login_of(wanted),
+                (Some(known), false, true) => wanted.with_login_of(known),
+            };
+            edit.put.insert(name.clone(), user);
+        }
+        let is_removed = |name: &Bytes| {
+            name != DEFAULT && !self.users.contains_key(name) && edited.contains(&login_key(name))
+        };
+        let names = accounts.iter().map(|account| account.name.clone());
+        edit.removed = names.filter(is_removed).collect();
+        edit
+    }
+
+    /// Changes the users, and records that this config has been applied. `edit` also gets the keys of the values that were edited.
+    ///
+    /// # Errors
+    /// Those of [`change`].
+    pub(crate) async fn supply(
+        &self,
+        node: &Node,
+        context: &Context,
+        edit: impl Fn(&Accounts, &BTreeSet<String>) -> Edit + Send + Sync,
+    ) -> Result<(), Reply> {
+        let before = node.config_record().last(ConfigPart::Users).await;
+        let noted = |accounts: &Accounts| {
+            let mut edits = ConfigEdits::of(&accounts.config_edits);
+            let edited = edits.add(before.as_ref().unwrap_or(&self.values), &self.values);
+            let note = (!edited.is_empty()).then(|| (CONFIG_EDITS, edits.note().into()));
+            let edit = edit(accounts, &edited);
+            Ok((Edit { note, ..edit }, ()))
+        };
+        change(node, context, noted).await?;
+        let record = node.config_record();
+        record.keep(ConfigPart::Users, self.values.clone()).await;
+        Ok(())
+    }
+
     /// Puts the config into effect. To be called before the node serves any client.
     pub(crate) async fn apply(&self, node: &Node) {
         node.cluster_users().users_settled().await;
-        while !self.edit(&Accounts::of(&node.users().get())).put.is_empty() {
-            if let Err(Reply::Error(why)) = change(node, &Context::default(), |accounts| {
-                Ok((self.edit(accounts), ()))
-            })
-            .await
-            {
+        let record = node.config_record();
+        let before = record.last(ConfigPart::Users).await;
+        let is_edited = before.as_ref().is_some_and(|before| *before != self.values);
+        while is_edited || !self.closing(&Accounts::of(&node.users().get())).put.is_empty() {
+            let edit = |accounts: &Accounts, edited: &BTreeSet<String>| self.edit(accounts, edited);
+            if let Err(Reply::Error(why)) = self.supply(node, &Context::default(), edit).await {
                 tracing::warn!("the users of the config file are not in effect yet: {why}");
                 tokio::time::sleep(PAUSE).await;
             } else {
                 return tracing::info!("applied [access] of the config to the cluster's users");
             }
         }
+        if before.is_none() {
+            record.keep(ConfigPart::Users, self.values.clone()).await;
+        }
     }
 
     /// The users whose configured login is not in effect. `before`: the last result. A password that is replaced while the node runs
     /// doesn't count, since the config may have been updated too. One that is removed does.
     fn ignored(&self, accounts: &Accounts, before: Option<&[String]>) -> Vec<String> {
-        let closed = self.0.iter().filter(|(_, wanted)| !wanted.is_open());
+        let closed = self.users.iter().filter(|(_, wanted)| !wanted.is_open());
         let ignored = closed.filter_map(|(name, wanted)| {
             let stored = accounts.get(name).map(|account| &account.user);
             let differs = stored.map_or(wanted.on, |stored| {

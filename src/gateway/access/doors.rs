@@ -22,6 +22,11 @@ const UNSURE: &str = "CLUSTERDOWN this node is cut off from the cluster and cann
 /// Begins as in Redis, since libraries look for that.
 const READ_ONLY: &str = "READONLY You can't write against a read only replica. This cluster is a standby until the switch, or until `quorate import --promote`";
 
+/// Client libraries know the first word from Redis.
+pub(crate) const PROTECTED: &str = "DENIED Quorate is in protected mode: it has no password, so it serves only clients on loopback. Set one by \
+    `requirepass` under [access] (QUORATE_REQUIREPASS), or by CONFIG SET requirepass from loopback. If everybody who can reach the nodes is \
+    trusted, restart them with `protected_mode = false` (QUORATE_PROTECTED_MODE=false) instead";
+
 /// Why a request is refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Refused {
@@ -31,6 +36,8 @@ pub(crate) enum Refused {
     Unsure,
     /// The client has to authenticate first.
     Stranger,
+    /// Protected mode refuses the client. The connection has to end.
+    Protected,
     /// The user has reached one of its limits.
     Limited(Limited),
     Denied(Denied),
@@ -42,7 +49,10 @@ impl Refused {
     /// Whether the connection has to end.
     #[must_use]
     pub(crate) fn is_last(&self) -> bool {
-        matches!(self, Refused::Gone | Refused::Limited(Limited::Connections))
+        matches!(
+            self,
+            Refused::Gone | Refused::Protected | Refused::Limited(Limited::Connections)
+        )
     }
 
     /// Whether the next request may be accepted, although nothing about the connection has changed. Redis has no such refusals.
@@ -63,6 +73,7 @@ impl Refused {
             Refused::ReadOnly => return Reply::err(READ_ONLY),
             Refused::Unsure => return Reply::err(UNSURE),
             Refused::Stranger => return Reply::err("NOAUTH Authentication required."),
+            Refused::Protected => return Reply::err(PROTECTED),
             Refused::Limited(limited) => return Reply::err(limited.to_string()),
             Refused::Denied(denied) => denied,
         };
@@ -140,6 +151,12 @@ fn is_answered_when_cut_off(request: &[Bytes], known: &KnownUsers) -> bool {
     })
 }
 
+/// Protected mode lets `HELLO RESUMABLE` pass. A proxy or package would take a refusal for a failure of this node, and look for another
+/// until its deadline. Now its application gets the refusal of its first request.
+fn asks_for_steps(request: &[Bytes]) -> bool {
+    matches!(request, [name, word, ..] if name.eq_ignore_ascii_case(b"hello") && word.eq_ignore_ascii_case(b"resumable"))
+}
+
 pub(crate) struct Doors {
     accounts: Mutex<Arc<Accounts>>,
     pub refusals: Refusals,
@@ -190,8 +207,13 @@ impl Doors {
         } else if !is_answered_when_cut_off(request, known) {
             return Err(Refused::Unsure);
         }
-        if login.is_stranger && !is_login() {
-            return Err(Refused::Stranger);
+        if login.is_stranger {
+            if login.is_shut_out && !asks_for_steps(request) {
+                return Err(Refused::Protected);
+            }
+            if !is_login() {
+                return Err(Refused::Stranger);
+            }
         }
         if !login.account.is_unrestricted {
             login.account.user.check(request).map_err(Refused::Denied)?;

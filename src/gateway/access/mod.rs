@@ -19,6 +19,7 @@
 //! | `file` | ACL files |
 //! | `changes` | changes users on all nodes |
 //! | `configured` | what the users in a node's config do to those of the cluster |
+//! | `members` | the keys by which nodes recognise each other, unless they have certificates or a secret |
 
 pub(crate) mod accounts;
 mod allowed;
@@ -30,6 +31,7 @@ mod counterparts;
 pub(crate) mod doors;
 pub(crate) mod file;
 pub(crate) mod limits;
+pub(crate) mod members;
 mod ordered;
 pub(crate) mod refusals;
 pub(crate) mod selector;

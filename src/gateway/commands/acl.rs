@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::access::accounts::{Accounts, DEFAULT, Login};
 use crate::access::changes::{Edit, change};
 use crate::access::check::Denied;
-use crate::access::configured::reload;
+use crate::access::configured::{Configured, reload};
 use crate::access::file;
 use crate::access::selector::Selector;
 use crate::access::user::User;
@@ -60,7 +60,7 @@ pub(crate) async fn acl(
         (b"setuser", [name, rules @ ..]) => set_user(node, context, name, rules).await,
         (b"deluser", names) => delete_users(node, context, names).await,
         (b"load", _) => load(node, context).await,
-        (b"save", _) => save(node, &accounts()).await,
+        (b"save", _) => save(node, context, &accounts()).await,
         (b"cat", []) => names(CATEGORIES),
         (b"cat", [category]) => category_of(category),
         (b"dryrun", [name, request @ ..]) => dry_run(&accounts(), name, request),
@@ -168,27 +168,35 @@ async fn load(node: &Node, context: &Context) -> Reply {
         Err(e) => return Reply::err(format!("ERR {e}")),
     };
     let access = &node.config().access;
-    let loaded = change(node, context, |accounts| {
-        Ok((reload(access, accounts, users.clone()), ()))
-    });
-    loaded.await.map_or_else(|reply| reply, |()| Reply::ok())
+    let replace = |accounts: &Accounts, _: &BTreeSet<String>| reload(access, accounts, users.clone());
+    let configured = Configured::of(access, users.clone());
+    let loaded = configured.supply(node, context, replace).await;
+    loaded.map_or_else(|reply| reply, |()| Reply::ok())
 }
 
 /// `ACL SAVE`: writes the users to this node's ACL file.
-async fn save(node: &Node, accounts: &Accounts) -> Reply {
-    let Some(path) = node.config().access.file().map(ToOwned::to_owned) else {
+async fn save(node: &Node, context: &Context, accounts: &Accounts) -> Reply {
+    let access = &node.config().access;
+    let Some(path) = access.file().map(ToOwned::to_owned) else {
         return Reply::err(NO_FILE);
     };
     let users = file::text_of(accounts);
-    match blocking(move || file::save(&path, &users)).await {
-        Ok(()) => Reply::ok(),
+    let written = blocking(move || {
+        file::save(&path, &users)?;
+        file::load(&path).map_err(std::io::Error::other)
+    });
+    let configured = match written.await {
+        Ok(users) => Configured::of(access, users),
         Err(e) => {
             tracing::warn!("ACL SAVE: {e}");
-            Reply::err(
+            return Reply::err(
                 "ERR There was an error trying to save the ACLs. Please check the server logs for more information",
-            )
+            );
         }
-    }
+    };
+    // Otherwise the next start would take the file for edited, and undo the changes that follow.
+    let noted = configured.supply(node, context, |_, _| Edit::default()).await;
+    noted.map_or_else(|reply| reply, |()| Reply::ok())
 }
 
 /// `ACL CAT category`: its commands.

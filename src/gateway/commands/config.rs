@@ -72,7 +72,10 @@ const TABLE: &[(&str, Value)] = &[
     ),
     ("maxmemory-clients", Value::Fixed("0")),
     ("port", Value::Computed(|node| address(node).1)),
-    ("protected-mode", Value::Fixed("no")),
+    (
+        "protected-mode",
+        Value::Computed(|node| yes_no(node.config().access.protected_mode).into()),
+    ),
     (
         "proto-max-bulk-len",
         Value::Computed(|_| BULK_BYTES_MAX.to_string()),
@@ -110,7 +113,7 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &["protected-mode"],
-        "use requirepass and ACL SETUSER, which apply to clients from any address",
+        "set a password, or access.protected_mode in the config file of each node",
     ),
     (
         &["loglevel", "logfile"],
@@ -189,8 +192,13 @@ async fn require(node: &Node, context: &Context, password: &Bytes) -> Result<(),
             file::require(user, password);
         }
         let put = user.map(|user| (name, user)).into_iter().collect();
-        let removed = Vec::new();
-        Ok((Edit { removed, put }, ()))
+        Ok((
+            Edit {
+                put,
+                ..Edit::default()
+            },
+            (),
+        ))
     };
     change(node, context, edit).await
 }

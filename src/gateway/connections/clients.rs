@@ -35,9 +35,11 @@ pub(crate) struct Client {
     /// The node's address that the client has connected to.
     local_address: String,
     /// The common name of the certificate with which the client has connected.
-    certified: OnceLock<String>,
+    pub(super) certified: OnceLock<String>,
     /// If the client is behind a proxy: the address at which it has reached that. Empty for a Unix socket.
     proxy: OnceLock<String>,
+    /// Whether protected mode applies to it.
+    pub is_exposed: AtomicBool,
     pub(super) since: Instant,
     pub buffers: Buffers,
     pub totals: Totals,
@@ -162,14 +164,6 @@ impl Client {
         self.proxy.get().map(String::as_str)
     }
 
-    /// The user of the connection until the client logs in: the one with the name in its certificate, or else `default`.
-    #[must_use]
-    pub(crate) fn first_login(&self, accounts: &Accounts) -> Login {
-        let login = Login::begin(accounts, self.certified.get().map(String::as_str));
-        self.note(|seen| seen.account = Arc::clone(&login.account));
-        login
-    }
-
     /// The most memory that waiting replies may take, by the user's rule `limit:replies`.
     #[must_use]
     pub(crate) fn replies_max(&self) -> usize {
@@ -285,6 +279,7 @@ impl Clients {
             local_address,
             certified: OnceLock::new(),
             proxy: OnceLock::new(),
+            is_exposed: AtomicBool::new(false),
             since: now,
             buffers: Buffers::new(now),
             totals: Totals::default(),

@@ -10,6 +10,7 @@ pub(crate) mod hang_up;
 pub(crate) mod large;
 pub(crate) mod limits;
 pub(crate) mod loans;
+mod logins;
 pub(crate) mod measuring;
 pub(crate) mod output;
 pub(crate) mod pause;

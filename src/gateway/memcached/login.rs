@@ -10,7 +10,6 @@ use bytes::Bytes;
 use super::binary::{SASL_AUTH, SASL_LIST, SASL_STEP};
 use super::request::{AUTH_FAILURE, Counted, Form, Request, UNAUTHENTICATED, UNKNOWN_COMMAND};
 use super::session::Session;
-use crate::access::accounts::Login;
 use crate::access::doors::Refused;
 use crate::access::refusals::{Context, Refusal, kept};
 use crate::observe::audit::Entry;
@@ -119,7 +118,8 @@ impl Session {
             .filter(|opcode| matches!(*opcode, SASL_LIST | SASL_AUTH | SASL_STEP));
         let known = self.node.users();
         let is_read_only = known.is_standby() && request.commands.iter().any(Command::is_write);
-        if !known.may_be_outdated() && !known.are_set() && (sasl.is_some() || !is_read_only) {
+        let is_open = !known.may_be_outdated() && !known.are_set() && !self.login.is_stranger;
+        if is_open && (sasl.is_some() || !is_read_only) {
             self.login.confirm();
             // As in a memcached without passwords.
             return sasl.map_or(request, |_| Request::text(UNKNOWN_COMMAND).framed(frame));
@@ -178,7 +178,7 @@ impl Session {
     fn log_in(&mut self, request: &Request, done: Form) -> Request {
         let accounts = self.shared.doors.accounts(self.node.users());
         let (user, password) = credentials(request).unwrap_or_default();
-        let form = match Login::with(&accounts, &user, &password) {
+        let form = match self.client.login(&accounts, &user, &password) {
             Some(login) => {
                 self.client.note(|seen| seen.account = Arc::clone(&login.account));
                 self.login = login.confirmed_by(self.node.users());

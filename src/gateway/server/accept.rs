@@ -149,6 +149,8 @@ impl Accepting {
         if let Some(name) = stream.certified_name() {
             client.certify(name);
         }
+        let is_exposed = node.config().access.protects_from(entered.address.ip()) && !stream.is_certified();
+        client.is_exposed.store(is_exposed, Ordering::Relaxed);
         let (tracking, id) = (node.tracking().clone(), entered.id);
         let end = move |served| {
             tracking.off(id);

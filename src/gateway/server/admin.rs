@@ -3,7 +3,7 @@
 //!
 //! While a node starts, all but the probes return 503 with what it waits for. They need the rights of the Redis commands that tell the same:
 //! `QUORATE STATUS`, `NODES`, `PLAN` and `SHARDS`, and `INFO` for `/metrics`. Clients name their user by HTTP's basic authentication, or
-//! show a certificate with its name.
+//! show a certificate with its name. Protected mode applies to them as on the other ports.
 
 mod activity;
 mod console;
@@ -30,7 +30,7 @@ use serde_json::Value;
 use super::metrics;
 use super::starting::Starting;
 use crate::access::accounts::Login;
-use crate::access::doors::Refused;
+use crate::access::doors::{PROTECTED, Refused};
 use crate::access::refusals::{Context, Refusal, kept};
 use crate::commands::status::{self, Status};
 use crate::commands::{nodes, shards};
@@ -89,7 +89,7 @@ fn credentials(headers: &HeaderMap) -> Option<(String, String)> {
 /// Answers a request if its user has the right to it.
 async fn guard(
     State(admin): State<Admin>,
-    ConnectInfo(Visitor { certified, address }): ConnectInfo<Visitor>,
+    ConnectInfo(visitor): ConnectInfo<Visitor>,
     mut request: Request,
     next: Next,
 ) -> Response {
@@ -102,12 +102,16 @@ async fn guard(
     if node.config().access.is_set() && !admin.starting.is_open() && !accounts.ask_for_login() {
         return unavailable(&admin.starting.waits_for()).into_response();
     }
+    let is_exposed = node.config().access.protects_from(visitor.address.ip()) && !visitor.is_certified;
+    if is_exposed && !accounts.ask_for_login() {
+        return (StatusCode::FORBIDDEN, format!("{PROTECTED}\n")).into_response();
+    }
     let given = credentials(request.headers());
     let (is_console, is_named) = (console::has(request.uri().path()), given.is_some());
     let login = match given {
-        None => Some(Login::begin(&accounts, certified.as_deref())),
+        None => Some(Login::begin(&accounts, visitor.certified.as_deref())),
         Some((user, password)) => {
-            let from = address.to_string();
+            let from = visitor.address.to_string();
             doors.attempts.pass(&from).await;
             let login = Login::with(&accounts, user.as_bytes(), password.as_bytes());
             if login.is_none() {
@@ -122,6 +126,7 @@ async fn guard(
             login
         }
     };
+    let login = login.map(|login| login.exposed(is_exposed, &accounts));
     let checked = login.map_or(Err(Refused::Stranger), |mut login| {
         if is_console {
             let may = |words: &[Bytes]| doors.check(users, &mut login, words).is_ok();
@@ -207,6 +212,7 @@ impl axum::serve::Listener for Port {
 struct Visitor {
     /// The common name in its certificate.
     certified: Option<String>,
+    is_certified: bool,
     address: SocketAddr,
 }
 
@@ -214,6 +220,7 @@ impl Connected<IncomingStream<'_, Port>> for Visitor {
     fn connect_info(stream: IncomingStream<'_, Port>) -> Visitor {
         Visitor {
             certified: stream.io().certified_name(),
+            is_certified: stream.io().is_certified(),
             address: *stream.remote_addr(),
         }
     }

@@ -11,7 +11,8 @@ use tokio::time::timeout;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::listening::look_up_names;
-use super::node::{ServerError, bind};
+use super::node::ServerError;
+use super::ports::bind;
 use super::security::Security;
 use crate::access::configured::Configured;
 use quorate_base::NodeId;
@@ -86,18 +87,26 @@ impl NextStart {
         // Otherwise `check_files` has said why.
         if let Ok(security) = usable_security(&next.tls, &next.peers, id) {
             let sum = checksum(next, id);
-            found.extend(runtime.block_on(self.ask_peers(running, &security, sum)));
+            found.extend(runtime.block_on(self.ask_peers(running, &security, &next.access, sum)));
         }
         Ok(found)
     }
 
     /// Only the peers can tell whether they would accept the node. Its links outlast a change of its certificate or secret.
-    async fn ask_peers(&self, running: &Running, security: &Security, sum: u64) -> Option<String> {
+    async fn ask_peers(
+        &self,
+        running: &Running,
+        security: &Security,
+        access: &AccessSection,
+        sum: u64,
+    ) -> Option<String> {
         let state = (sum, running.obstacles_of_peers.clone());
         if *self.accepted.lock() == state {
             return None;
         }
-        let network = security.between_nodes(Arc::new(Tcp), running.identity.node_id);
+        let (id, users) = (running.identity.node_id, Arc::clone(&running.users));
+        // If the ACL file can't be used, `check_files` has said why.
+        let network = security.between_nodes(Arc::new(Tcp), id, access, users).ok()?;
         let mut all_accept = true;
         for (peer, address) in running.peers.iter().take(PEERS_ASKED) {
             match timeout(GREETING, node_at(network.as_ref(), address)).await {

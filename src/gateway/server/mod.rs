@@ -3,11 +3,13 @@
 mod accept;
 mod admin;
 mod checks;
+mod configuring;
 mod exposed;
 mod listening;
 mod metrics;
 mod node;
 mod peers;
+mod ports;
 mod pulse;
 mod rights;
 mod security;

@@ -15,11 +15,11 @@ use futures::future::{FutureExt, LocalBoxFuture};
 use tokio::sync::{oneshot, watch};
 
 use super::accept::Accepting;
-use super::admin;
-use super::security::Security;
-use super::starting::{ClientProtocol, Starting};
-use super::{exposed, listening, pulse, rights, stopping, threads};
+use super::ports::listen;
+use super::starting::Starting;
+use super::{configuring, exposed, listening, pulse, rights, stopping, threads};
 use crate::access::configured::Configured;
+use crate::access::members::Members;
 use crate::commands::sentinel::masters::Switches;
 use crate::commands::{activity, slow};
 use crate::connections::limits;
@@ -27,9 +27,9 @@ use crate::observe::{process, stats};
 use crate::shared::Shared;
 use quorate_base::NodeId;
 use quorate_cluster::{Env, Node, NodeOptions, StartError, status};
-use quorate_config::{Config, NodeSection, Port};
+use quorate_config::Config;
 use quorate_host::tls::FileError;
-use quorate_host::{Listener, Network, files, until_beat};
+use quorate_host::{Network, files, until_beat};
 use quorate_machine::commands::Guard;
 
 /// How long to wait for threads that still work for the node after it has ended. Until they finish, its data directory is in use.
@@ -216,88 +216,6 @@ pub fn serve(
     })
 }
 
-pub(super) async fn bind(
-    network: &dyn Network,
-    what: &'static str,
-    address: SocketAddr,
-) -> Result<Listener, ServerError> {
-    network.bind(address).await.map_err(|source| ServerError::Bind {
-        what,
-        address,
-        source,
-    })
-}
-
-/// All listeners of a node except the one for peers, with their addresses.
-struct Ports(Vec<(Port, Listener, SocketAddr)>);
-
-impl Ports {
-    /// Binds the node's addresses.
-    async fn bind(
-        network: &dyn Network,
-        section: &NodeSection,
-        security: &Security,
-    ) -> Result<Ports, ServerError> {
-        let (tls, mut ports) = (&section.tls, Vec::new());
-        for (what, port, address, only_tls) in [
-            ("client", Port::Client, Some(section.client), false),
-            ("admin", Port::Admin, Some(section.admin), false),
-            ("memcached", Port::Memcached, section.memcached, false),
-            ("redis_cluster", Port::RedisCluster, section.redis_cluster, false),
-            ("tls_client", Port::Client, tls.client, true),
-            ("tls_admin", Port::Admin, tls.admin, true),
-            ("tls_memcached", Port::Memcached, tls.memcached, true),
-        ] {
-            if let Some(address) = address {
-                let listener = bind(network, what, address).await?;
-                ports.push((port, security.guard(listener, port, only_tls), address));
-            }
-        }
-        Ok(Ports(ports))
-    }
-
-    /// Starts to accept connections. `starting.rs` answers them until the node has started.
-    fn open(self, accepting: &Accepting) {
-        for (port, listener, address) in self.0 {
-            let accepting = accepting.clone();
-            match port {
-                Port::Admin => {
-                    let Accepting { starting, shared, .. } = accepting;
-                    quorate_host::spawn(admin::serve(listener, address, starting, shared));
-                }
-                Port::Memcached => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Memcached));
-                }
-                Port::RedisCluster => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::RedisCluster));
-                }
-                Port::Client | Port::Peer => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Redis));
-                }
-            }
-        }
-    }
-}
-
-/// Binds all addresses of a node. The last result listens for peers. The network in the first one is for connections between nodes.
-async fn listen(
-    env: Env,
-    config: &Config,
-    section: &NodeSection,
-    shared: &Shared,
-) -> Result<(Env, Ports, Listener), ServerError> {
-    let security = Security::load(&config.tls, &config.peers, section.id)?;
-    let ports = Ports::bind(env.network.as_ref(), section, &security).await?;
-    let network = security.between_nodes(Arc::clone(&env.network), section.id);
-    let peers = bind(network.as_ref(), "peer", section.peer).await?;
-    security.keep_fresh(&env.clock);
-    if let Some(credentials) = security.credentials() {
-        // Can't fail: nothing else sets it.
-        let _ = shared.certificate.set(Arc::clone(credentials));
-    }
-    Ok((Env { network, ..env }, ports, peers))
-}
-
 async fn run(
     options: ServerOptions,
     mut stopped: oneshot::Receiver<Stop>,
@@ -317,7 +235,9 @@ async fn run(
         .clone();
     let users = Configured::read(&config.access).map_err(ServerError::Access)?;
     let shared = Arc::new(Shared::new(id, (env.clock)()));
-    let (env, ports, peers) = listen(env, &config, &section, &shared).await?;
+    let members = Arc::new(Members::new(users.clone(), config.access.protected_mode));
+    let (env, ports, peers) = listen(env, &config, &section, &shared, Arc::clone(&members)).await?;
+    let network = Arc::clone(&env.network);
     let _share = files::Share::take();
     let limit = config.limits.connections;
     let starting = Starting::new(&config);
@@ -334,9 +254,11 @@ async fn run(
     let accepting = Accepting::new(starting.clone(), Arc::clone(&shared), limit);
     ports.open(&accepting);
     quorate_host::spawn(starting.clone().log_progress());
+    let read = read.map(|users| members.recall(Arc::new(users.unwrap_or_default())));
     let Some(node) = start(joining, read, bound, &mut stopped).await? else {
         return Ok(());
     };
+    members.follow(node.users().clone());
     starting.joined(node.clone());
     quorate_host::spawn(look_after(node.clone(), Arc::clone(&shared)));
     quorate_host::spawn(explain_slow(node.clone(), Arc::clone(&shared)));
@@ -357,7 +279,7 @@ async fn run(
             Ok(())
         }
         why = failure(&node) => Err(give_up(why, &starting, &shared, &node).await),
-        () = announce(&starting, &node, ready, users) => Ok(()),
+        () = announce(&starting, &node, ready, users, network.as_ref()) => Ok(()),
     };
     // Otherwise the end of the runtime would wait for running scripts.
     node.scripts().stop();
@@ -447,7 +369,7 @@ async fn explain_slow(node: Node, shared: Arc<Shared>) {
 /// Waits for the node to start, and reports to `bound` as soon as only missing peers can delay it. `None` if the node was stopped.
 async fn start(
     starting: impl Future<Output = Result<Node, StartError>>,
-    read: oneshot::Receiver<()>,
+    read: impl Future<Output = ()>,
     bound: &std_mpsc::SyncSender<()>,
     stopped: &mut oneshot::Receiver<Stop>,
 ) -> Result<Option<Node>, ServerError> {
@@ -456,7 +378,7 @@ async fn start(
     let started = tokio::select! {
         biased;
         node = &mut starting => Some(node?),
-        () = read.then(|_| tokio::time::sleep(START_WAIT)) => None,
+        () = read.then(|()| tokio::time::sleep(START_WAIT)) => None,
     };
     // Can't fail: the receiver is kept until it has this message.
     let _ = bound.send(());
@@ -471,14 +393,18 @@ async fn start(
 }
 
 /// Lets clients in as soon as the node can serve them, and sets `ready` when it has caught up with all groups. Never returns.
-async fn announce(starting: &Starting, node: &Node, ready: &watch::Sender<bool>, users: Configured) {
+async fn announce(
+    starting: &Starting,
+    node: &Node,
+    ready: &watch::Sender<bool>,
+    users: Configured,
+    network: &dyn Network,
+) {
     let serving = async {
         starting.ready().await;
         node.repaired().await;
         quorate_cluster::newest_rules(node).await;
-        quorate_host::spawn(Arc::clone(node.cluster_users()).keep_users_confirmed());
-        futures::join!(node.cluster_settings().settings_settled(), users.apply(node));
-        quorate_host::spawn(users.warn(node.clone()));
+        configuring::configure(node, users, network).await;
         quorate_cluster::record_events(node);
         starting.open();
     };

@@ -2,11 +2,15 @@
 
 use std::sync::Arc;
 
+use super::node::ServerError;
+use crate::access::configured::Configured;
+use crate::access::members::Members;
 use quorate_base::NodeId;
-use quorate_config::{ClientCertificates, PeersSection, Port, TlsSection};
+use quorate_config::{AccessSection, ClientCertificates, PeersSection, Port, TlsSection};
 use quorate_host::files::Caller;
 use quorate_host::tls::{self, Credentials, FileError, NodeFiles};
 use quorate_host::{Clock, Listener, Network, NodeNetwork, Proofs, Renewable, Secrets, keep_fresh};
+use quorate_machine::users::Users;
 
 /// What the config's sections about TLS and peers say, with the files that they name.
 pub struct Security {
@@ -59,17 +63,36 @@ impl Security {
         })
     }
 
-    /// The network for connections between nodes. It is `below` itself if they prove nothing.
-    #[must_use]
-    pub fn between_nodes(&self, below: Arc<dyn Network>, node: NodeId) -> Arc<dyn Network> {
+    /// The network for connections between nodes, for a node that doesn't run yet. `users`: those in its data directory.
+    ///
+    /// # Errors
+    /// The ACL file can't be used.
+    pub fn between_nodes(
+        &self,
+        below: Arc<dyn Network>,
+        node: NodeId,
+        access: &AccessSection,
+        users: Arc<Users>,
+    ) -> Result<Arc<dyn Network>, ServerError> {
+        let configured = Configured::read(access).map_err(ServerError::Access)?;
+        let members = Members::new(configured, access.protected_mode);
+        members.recall(users);
+        Ok(self.between_members(below, node, Arc::new(members)))
+    }
+
+    /// The same for a node that runs.
+    pub(super) fn between_members(
+        &self,
+        below: Arc<dyn Network>,
+        node: NodeId,
+        members: Arc<Members>,
+    ) -> Arc<dyn Network> {
         let proofs = Proofs {
             credentials: self.credentials.clone().filter(|_| self.tls.covers(Port::Peer)),
             secrets: self.secrets.clone(),
+            membership: Some(members),
             optional: self.allow_unproven,
         };
-        if proofs.credentials.is_none() && proofs.secrets.is_none() {
-            return below;
-        }
         Arc::new(NodeNetwork::new(below, proofs, node))
     }
 
@@ -103,7 +126,7 @@ impl Security {
         }
         if self.allow_unproven {
             tracing::warn!(
-                "unauthenticated peers are accepted. Once all nodes have their certificates and secrets, remove `allow_unproven`"
+                "unauthenticated peers are accepted. Once all nodes can prove who they are, remove `allow_unproven`"
             );
         }
     }

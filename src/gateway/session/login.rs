@@ -93,7 +93,7 @@ impl Session {
             [user, password] => (&user[..], password),
             _ => return Reply::syntax(),
         };
-        let Some(login) = Login::with(&accounts, user, password) else {
+        let Some(login) = self.client.login(&accounts, user, password) else {
             note_failure(
                 &self.shared,
                 &accounts,
@@ -115,7 +115,9 @@ impl Session {
         let (shared, client, context) = (&self.shared, &self.client, self.context());
         let known = self.node.users();
         let log_in = |user: &Bytes, password: &Bytes| {
-            let login = Login::with(&accounts, user, password).map(|login| login.confirmed_by(known));
+            let login = client
+                .login(&accounts, user, password)
+                .map(|login| login.confirmed_by(known));
             if login.is_none() {
                 note_failure(shared, &accounts, client, context, "HELLO", user);
             }

@@ -73,7 +73,7 @@ impl Credentials {
     #[must_use]
     pub fn guard(self: &Arc<Self>, listener: Listener, caller: Caller, answer: &'static [u8]) -> Listener {
         let credentials = Arc::clone(self);
-        let check: Check = Arc::new(move |stream: Stream| {
+        let check: Check = Arc::new(move |stream: Stream, _| {
             let credentials = Arc::clone(&credentials);
             let checking = async move {
                 match begun(stream).await? {

@@ -28,6 +28,11 @@ impl TlsStream {
         self.0.get_ref().0
     }
 
+    /// Whether the other side has shown a certificate that was accepted.
+    pub(crate) fn is_certified(&self) -> bool {
+        self.0.get_ref().1.peer_certificates().is_some()
+    }
+
     /// The common name in the other side's certificate.
     #[cfg(feature = "server")]
     pub(crate) fn certified_name(&self) -> Option<String> {

@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::newcomers;
 use super::wire::{self, Hello, Offer, Pool};
 use quorate_base::{NodeId, codec};
-use quorate_host::{PROOF_MARK, Stream};
+use quorate_host::{PASSWORD_MARK, PROOF_MARK, Stream};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
@@ -99,6 +99,10 @@ pub(super) fn wants(first: usize) -> Option<&'static str> {
     let first = u32::try_from(first).unwrap_or_default().to_be_bytes();
     match first {
         PROOF_MARK => Some("it requires the cluster's secret: set `secret_file` under [peers]"),
+        PASSWORD_MARK => Some(
+            "it links beyond loopback only with the cluster's credentials: set `requirepass` (QUORATE_REQUIREPASS) to the cluster's \
+             password, or see docs/security.md",
+        ),
         // An alert of TLS.
         [21, 3, ..] => Some("it requires TLS: add the port \"peer\" under [tls]"),
         _ => None,

@@ -19,7 +19,7 @@ use crate::in_process;
 
 const PASSWORD: (&str, &str) = ("QUORATE_REQUIREPASS", "sesame");
 
-fn give(nodes: &mut Nodes, node: u64, variables: &[(&str, &str)]) {
+pub(super) fn give(nodes: &mut Nodes, node: u64, variables: &[(&str, &str)]) {
     let variables = variables.iter().map(|&(name, value)| (name.into(), value.into()));
     nodes.launches.entry(node).or_default().env = variables.collect();
 }
@@ -67,7 +67,7 @@ fn one_nodes_config_closes_a_cluster_that_has_run_open() {
     );
     restart(&mut nodes, &[("QUORATE_ACL_FILE", &file)]);
     assert_closed(&nodes, "AUTH ops sesame");
-    assert_closed(&nodes, "AUTH ann secret");
+    assert_closed(&nodes, "AUTH ann other");
 }
 
 #[test]
@@ -84,7 +84,8 @@ fn a_node_that_joins_brings_its_password() {
 fn a_password_that_is_ignored_gets_a_warning() {
     allow_elections();
     let mut nodes = Nodes::start(|text| text);
-    let mut admin = nodes.client(1);
+    restart(&mut nodes, &[PASSWORD]);
+    let mut admin = logged_in(&nodes, 1, "AUTH sesame");
     ok(&mut admin, "CONFIG SET requirepass other");
     restart(&mut nodes, &[PASSWORD]);
     assert_closed(&nodes, "AUTH other");
@@ -212,6 +213,33 @@ fn init_closes_a_converted_cluster_or_says_who_has_no_password() {
         assert!(ran.out.contains(said), "{conf}, {acl}: {ran:?}");
         let config = Config::load(path("quorate.toml").as_ref()).expect("it is valid");
         assert_eq!(config.access.requirepass.reveal().len(), length, "{conf}, {acl}");
+    }
+}
+
+#[test]
+fn init_turns_protected_mode_off_only_if_it_is_told_to() {
+    for (conf, flag, is_protected) in [
+        ("", "--tls", true),
+        ("protected-mode no", "--tls", false),
+        ("", "--plain", false),
+        ("protected-mode yes", "--plain", true),
+        ("requirepass sesame", "--plain", true),
+    ] {
+        let dir = tempfile::tempdir().expect("a directory can be made");
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        fs::write(path("redis.conf"), conf).expect("it can be written");
+        // Only files are written: nothing connects to this address.
+        let ran = quorate(&[
+            "init",
+            flag,
+            "--from",
+            &path("redis.conf"),
+            "192.0.2.1",
+            &path(""),
+        ]);
+        assert_eq!(ran.code, Some(0), "{ran:?}");
+        let config = Config::load(path("quorate.toml").as_ref()).expect("it is valid");
+        assert_eq!(config.access.protected_mode, is_protected, "{conf} {flag}");
     }
 }
 

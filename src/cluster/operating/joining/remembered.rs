@@ -1,5 +1,6 @@
 //! What a node keeps in its data directory about the cluster that it has joined.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
@@ -101,7 +102,7 @@ pub fn keep_map(store: &Store, map: &ClusterMap) -> io::Result<()> {
 ///
 /// # Errors
 /// They can't be read.
-pub(crate) fn last_users(store: &Store) -> io::Result<Option<Users>> {
+pub fn last_users(store: &Store) -> io::Result<Option<Users>> {
     read(store, USERS)
 }
 
@@ -127,6 +128,15 @@ pub(crate) fn last_settings(store: &Store) -> io::Result<Option<StoredSettings>>
 /// I/O errors.
 pub(crate) fn keep_settings(store: &Store, settings: &StoredSettings) -> io::Result<()> {
     write(store, STORED_SETTINGS, settings)
+}
+
+/// A part of the config that the node has last applied (`services/config_edits.rs`).
+pub(crate) fn last_config(store: &Store, part: &str) -> io::Result<Option<BTreeMap<String, String>>> {
+    read(store, part)
+}
+
+pub(crate) fn keep_config(store: &Store, part: &str, values: &BTreeMap<String, String>) -> io::Result<()> {
+    write(store, part, values)
 }
 
 /// What is unfinished about a node's place in its cluster.

@@ -1,6 +1,7 @@
 //! What a node does for clients and operators besides running commands on keys.
 
 pub(crate) mod chores;
+pub(crate) mod config_edits;
 pub(crate) mod copying;
 pub(crate) mod leaving;
 pub(crate) mod settings;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
+use super::config_edits::{ConfigEdits, ConfigPart, ConfigRecord, ConfigValues};
 use crate::rpc::agreed::HOME;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -187,6 +188,44 @@ impl ClusterSettings {
         let values = settings.iter().map(|setting| (setting.name().into(), None));
         self.store(context, SettingsChange::Values(values.collect()))
             .await
+    }
+
+    /// Lets the values that were edited in this node's config replace the stored ones. Tries until that has succeeded.
+    pub async fn apply_config(&self, now: ConfigValues, record: &ConfigRecord) {
+        let before = record.last(ConfigPart::Settings).await;
+        if before.as_ref() == Some(&now) {
+            return;
+        }
+        while let Some(before) = &before
+            && let Err(error) = self.store_edits(before, &now).await
+        {
+            // Until an upgrade from a release that stored no settings is final, there is nothing to replace.
+            if !self.stores_settings() {
+                return;
+            }
+            tracing::warn!("the edited settings of the config are not in effect yet: {error}");
+            tokio::time::sleep(POLL_EVERY).await;
+        }
+        record.keep(ConfigPart::Settings, now).await;
+    }
+
+    async fn store_edits(&self, before: &ConfigValues, now: &ConfigValues) -> Result<()> {
+        let stored = self.newest_settings().await?;
+        let mut edits = ConfigEdits::of(stored.config_edits().as_bytes());
+        let (edited, mut values) = (edits.add(before, now), stored.values());
+        if edited.is_empty() {
+            return Ok(());
+        }
+        // A stored value is replaced and not removed. Otherwise nodes whose files are still old would go back to those, and might evict
+        // keys by a limit that nobody wants any more.
+        values.retain(|name, _| edited.contains(name) && now.contains_key(name));
+        let new = values.keys().map(|name| (name.clone(), now.get(name).cloned()));
+        let change = SettingsChange::of_config(new.collect(), edits.note());
+        self.store(&Context::default(), change).await?;
+        for name in values.keys() {
+            tracing::info!("{name} was edited in the config, which replaces the value of CONFIG SET");
+        }
+        Ok(())
     }
 
     /// Records that a backup of this moment is complete.

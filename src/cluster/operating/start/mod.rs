@@ -36,7 +36,7 @@ use self::replicas::Replicas;
 use crate::node::Node;
 use crate::node::state::NodeState;
 use crate::operating::joining::host::Callers;
-use crate::operating::joining::remembered::{keep_map, last_map, last_settings, with_store};
+use crate::operating::joining::remembered::{keep_map, last_map, last_settings, last_users, with_store};
 use crate::operating::upkeep::disk_watch::DiskWatch;
 use crate::operating::upkeep::health_watch::HealthWatch;
 use crate::operating::upkeep::{archiving, bootstrap};
@@ -49,6 +49,7 @@ use quorate_host::BoxFuture;
 use quorate_host::{Listener, Network, Uptime, blocking};
 use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
+use quorate_machine::users::Users;
 use quorate_raft::halting::Gates;
 use quorate_raft::{Clocks, ClusterData, Confirmer, Groups, LinkOptions, Links};
 use quorate_ring::Ring;
@@ -82,8 +83,8 @@ pub struct NodeOptions {
     pub env: Env,
     /// Listens for peers. Bound before the data directory is opened.
     pub peers: Listener,
-    /// Dropped when the data directory has been read.
-    pub reading: oneshot::Sender<()>,
+    /// Gets the last known users when the data directory has been read, since links need their keys. Dropped if there are none.
+    pub reading: oneshot::Sender<Users>,
     /// Set when the node starts to look for its peers, which may take long.
     pub joining: Arc<OnceLock<Links>>,
 }
@@ -221,6 +222,16 @@ fn start_links(links: &Links, listener: &mut Option<Listener>) {
     }
 }
 
+async fn tell_users(store: Option<Store>, reading: oneshot::Sender<Users>) {
+    // Opening the directory has checked that they can be read.
+    if let Some(store) = store
+        && let Ok(Some(users)) = with_store(&store, last_users).await
+    {
+        // Fails if the start was given up.
+        let _ = reading.send(users);
+    }
+}
+
 /// Opens the data directory. If it is damaged, this starts the links with `listener`, and tries to repair it.
 async fn open_or_repair(
     env: &Env,
@@ -228,10 +239,10 @@ async fn open_or_repair(
     id: NodeId,
     links: &Links,
     listener: &mut Option<Listener>,
-    reading: oneshot::Sender<()>,
+    reading: oneshot::Sender<Users>,
 ) -> Result<Opened, StartError> {
     let opened = Opened::from(env, config, id).await;
-    drop(reading);
+    tell_users(opened.as_ref().ok().map(|opened| opened.store.clone()), reading).await;
     let why = match opened {
         Err(StartError::Damaged(why)) => why,
         opened => return opened,

@@ -11,6 +11,7 @@ use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::{Urgency, background, blocking, is_shortage, is_simulated};
 use quorate_machine::map::ClusterMap;
+use quorate_machine::users::Users;
 use quorate_storage::{Identity, IdentityError, Inspection, Store};
 
 /// Reads a node's configuration as its next start would, and returns a sentence on each obstacle. It has a thread of its own, and fails if
@@ -26,6 +27,8 @@ pub struct Running {
     pub peers: Vec<(NodeId, String)>,
     /// What would keep those from starting again.
     pub obstacles_of_peers: Vec<String>,
+    /// The users that it knows, with the keys for its links.
+    pub users: Arc<Users>,
 }
 
 impl Running {
@@ -48,6 +51,7 @@ impl Running {
                 .collect(),
             config: Arc::clone(&node.inner.config),
             identity: node.inner.identity.clone(),
+            users: node.users().get(),
             peers: node.connected().into_iter().filter_map(with_address).collect(),
         }
     }

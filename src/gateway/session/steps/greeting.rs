@@ -1,5 +1,8 @@
 //! What a client may ask before it resumes a session. It needs no login, so the client can check the cluster before it sends its password.
 
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 
 use crate::catalogue::errors::text;
@@ -42,6 +45,12 @@ impl Session {
         }
         if let Some(address) = proxy {
             self.client.note_proxy(text(address));
+            // The proxy may be on loopback, and have a certificate, while its application is anywhere.
+            let reached_at = text(address).parse::<SocketAddr>();
+            if reached_at.is_ok_and(|at| self.node.config().access.protects_from(at.ip())) {
+                self.client.is_exposed.store(true, Ordering::Relaxed);
+                self.state.login = Session::first_login(&self.node, &self.shared, &self.client);
+            }
         }
         self.may_be_client_of_0_4 = proxy.is_none();
         self.setters = Some(Box::default());
