@@ -37,6 +37,7 @@ VARIANTS = (
     ["--set", "backup.claim=backups,backup.keep=3,storage.temporarySize=5Gi"],
     ["--set", f"{RELAYS},relays.b_2.allow={{web,jobs}},relays.b_2.env.PGSSLMODE=require"],
     ["--set", "nodes=1,bootstrapNodes=1"],
+    ["--set", "nodes=2,bootstrapNodes=1,settings.existing=true"],
     ["--set", "nodes=5,storage.className=fast,secret=other", "--set-json", f"settings={SETTINGS}"],
 )
 

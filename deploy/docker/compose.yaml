@@ -13,7 +13,7 @@ x-node: &node
 
 x-settings: &settings
   QUORATE_BOOTSTRAP: db1:7101,db2:7101,db3:7101
-  # A node with an empty volume joins only nodes with this token, and no cluster begins without all three.
+  # A node with an empty volume joins only nodes with this token.
   QUORATE_TOKEN: ${COMPOSE_PROJECT_NAME:-quorate}
   # Containers see each other and this machine's clients beyond loopback. Before you publish a port to the network, replace this by
   # QUORATE_REQUIREPASS.

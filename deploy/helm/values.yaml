@@ -5,7 +5,7 @@ imagePullSecrets: []
 # Number of nodes. Before you lower it, remove the last nodes from the cluster: deploy/README.md.
 nodes: 3
 # How many of them form the cluster, which begins when all of these run. The others join it. Can't be changed later. Prefer 3: a single one
-# that loses its volume while the others are down begins a new, empty cluster.
+# needs a restart with `settings.existing: true` before others can join.
 bootstrapNodes: 3
 
 # Nodes announce themselves as POD.RELEASE-nodes.NAMESPACE.svc.DOMAIN, or with "none" as POD.RELEASE-nodes. Default: cluster.local for a

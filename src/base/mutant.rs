@@ -94,6 +94,14 @@ with_faults_of_transactions! {
     ClaimIgnored "claim-ignored" "P23" Nodes;
     /// A node is linked although its data directory is from before its last refill.
     OldVolumeAccepted "old-volume-accepted" "P23" Nodes;
+    /// A node is linked although its journal ends before a position that it has told a peer.
+    ShortJournalAccepted "short-journal-accepted" "P2" Nodes;
+    /// A node forgets the journal positions of its peers when it restarts.
+    PositionsForgotten "positions-forgotten" "P2" Nodes;
+    /// A node that is alone in its cluster map doesn't ask the nodes that claim it whether the cluster has grown since.
+    ClaimantsUnasked "claimants-unasked" "P2" Nodes;
+    /// A cluster grows from a node that would create another one on an empty disk.
+    CreatorAdmitsNodes "creator-admits-nodes" "P27" Nodes;
     /// An empty node joins any cluster that dials its address.
     EmptyNodeTrustsAnyPeer "empty-node-trusts-any-peer" "P27" Nodes;
     /// Empty nodes create a cluster although a node of their config has not answered.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::base::version;
-use quorate::cluster::{CheckConfig, Env};
+use quorate::cluster::{CheckConfig, Env, StartError};
 use quorate::config::Config;
 use quorate::gateway::{Server, ServerError, ServerOptions, check_files};
 use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory, with_stated_limit};
@@ -174,12 +174,28 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
     started::log(&config, ids, origin, &machine.look_at_memory);
     #[cfg(feature = "otel")]
     let _exporting = super::otel::start(ids);
+    loop {
+        match run_once(&config, ids, origin, machine) {
+            End::Exit(code) => return code,
+            End::Outdated => tracing::warn!("{}. Starting again, to be refilled", StartError::Outdated),
+        }
+    }
+}
+
+/// How the nodes have ended.
+enum End {
+    Exit(ExitCode),
+    /// One has found its data directory outdated.
+    Outdated,
+}
+
+fn run_once(config: &Arc<Config>, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> End {
     let mut servers = Vec::new();
     for &node in ids {
-        let dir = origin.dir(&config, node);
+        let dir = origin.dir(config, node);
         let is_new = !fresh::has_data(&dir);
         match Server::start(ServerOptions {
-            config: Arc::clone(&config),
+            config: Arc::clone(config),
             node,
             env: Env {
                 clock: Arc::clone(&machine.clock),
@@ -189,12 +205,13 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
             },
         }) {
             Ok(server) => servers.push(server),
+            Err(ServerError::Start(StartError::Outdated)) => return End::Outdated,
             Err(error) => {
                 out::error(format_args!("node {node}: {error}"));
                 if let Some(advice) = origin.advice(&error, node, &dir) {
                     out::error(advice);
                 }
-                return ExitCode::FAILURE;
+                return End::Exit(ExitCode::FAILURE);
             }
         }
         let marked = match origin {
@@ -204,18 +221,18 @@ fn run(config: Config, ids: &[u64], origin: &Origin<'_>, machine: &Machine) -> E
         };
         if let Err(error) = marked {
             out::error(format_args!("cannot write to {}: {error}", dir.display()));
-            return ExitCode::FAILURE;
+            return End::Exit(ExitCode::FAILURE);
         }
     }
     let runtime = match crate::cli::runtime() {
         Ok(runtime) => runtime,
-        Err(code) => return code,
+        Err(code) => return End::Exit(code),
     };
     runtime
-        .block_on(serve(&started::greeting(&config, ids, origin), servers))
+        .block_on(serve(&started::greeting(config, ids, origin), servers))
         .unwrap_or_else(|e| {
             out::error(e);
-            ExitCode::FAILURE
+            End::Exit(ExitCode::FAILURE)
         })
 }
 
@@ -244,22 +261,31 @@ impl Signals {
 
 /// Runs the nodes until a signal arrives or one of them has stopped by itself. Then stops all. A second signal ends the process at once,
 /// which is safe, since acknowledged writes are on disk.
-async fn serve(greeting: &str, servers: Vec<Server>) -> io::Result<ExitCode> {
+async fn serve(greeting: &str, servers: Vec<Server>) -> io::Result<End> {
     let (mut signals, manager) = (Signals::listen()?, Manager::find());
-    tokio::select! {
-        what = signals.next() => tracing::info!("{what}: stopping"),
-        () = wait(greeting, &servers, &manager) => {}
+    let is_signalled = tokio::select! {
+        what = signals.next() => {
+            tracing::info!("{what}: stopping");
+            true
+        }
+        () = wait(greeting, &servers, &manager) => false,
+    };
+    // A service manager would kill a node that says this and then starts again.
+    if is_signalled {
+        manager.tell("STOPPING=1");
     }
-    manager.tell("STOPPING=1");
     Ok(tokio::select! {
-        code = stop(servers) => code,
+        end = stop(servers) => match end {
+            End::Outdated if is_signalled => End::Exit(ExitCode::SUCCESS),
+            end => end,
+        },
         () = tokio::time::sleep(STOP_MAX) => {
             tracing::error!("not stopped after {STOP_MAX:?}: exiting anyway. No acknowledged write is lost. Check whether the disk hangs");
-            ExitCode::FAILURE
+            End::Exit(ExitCode::FAILURE)
         }
         what = signals.next() => {
             tracing::warn!("{what} again: exiting immediately");
-            ExitCode::SUCCESS
+            End::Exit(ExitCode::SUCCESS)
         }
     })
 }
@@ -291,7 +317,7 @@ async fn wait(greeting: &str, servers: &[Server], manager: &Manager) {
 
 /// Stops the nodes. A single one leaves its work to the others of its cluster. Several are all that there are, and stop at the same time:
 /// the last one would wait for its peers otherwise.
-async fn stop(servers: Vec<Server>) -> ExitCode {
+async fn stop(servers: Vec<Server>) -> End {
     let end: fn(Server) -> Result<(), ServerError> = match servers.len() {
         1 => Server::leave,
         _ => Server::stop,
@@ -300,15 +326,19 @@ async fn stop(servers: Vec<Server>) -> ExitCode {
         .into_iter()
         .map(|server| (server.id(), std::thread::spawn(move || end(server))))
         .collect();
-    let mut code = ExitCode::SUCCESS;
+    let mut ended = End::Exit(ExitCode::SUCCESS);
     for (node, stopping) in stopping {
         while !stopping.is_finished() {
             tokio::time::sleep(LOOK).await;
         }
-        if let Ok(Err(error)) = stopping.join() {
-            out::error(format_args!("node {node}: {error}"));
-            code = ExitCode::FAILURE;
+        match stopping.join() {
+            Ok(Err(ServerError::Start(StartError::Outdated))) => ended = End::Outdated,
+            Ok(Err(error)) => {
+                out::error(format_args!("node {node}: {error}"));
+                ended = End::Exit(ExitCode::FAILURE);
+            }
+            _ => {}
         }
     }
-    code
+    ended
 }

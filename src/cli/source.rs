@@ -53,6 +53,11 @@ pub struct Source {
         value_name = "HOST:PEER_PORT"
     )]
     join: Vec<String>,
+    /// The cluster exists: with an empty data directory, wait for it, and never create one.
+    ///
+    /// A node that began its cluster alone needs this before others can join it, and from then on.
+    #[arg(long, env = "QUORATE_EXISTING", value_parser = clap::builder::BoolishValueParser::new())]
+    existing: bool,
     /// Without a config file: the IP address to listen at.
     ///
     /// Default: 127.0.0.1, or 0.0.0.0 if --bootstrap, --join or `announce_peer` has an address of the network; ::1 or :: if that is IPv6.
@@ -203,8 +208,10 @@ impl Source {
             Vec::new()
         };
         let mut role = role(loaded.map_err(|e| e.to_string())?, &file, node, joins)?;
-        if let (Role::Joins(own), [_, ..]) = (&mut role, &bootstrap[..]) {
-            own.changes.complete();
+        match (&mut role, &bootstrap[..]) {
+            (Role::Bootstrap(config, _), _) => config.is_existing = self.existing,
+            (Role::Joins(own), [_, ..]) => own.changes.complete(),
+            (Role::Joins(_), []) => {}
         }
         let mut if_removed = None;
         if !bootstrap.is_empty() {

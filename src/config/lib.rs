@@ -91,6 +91,10 @@ pub struct Config {
     #[serde(skip)]
     #[doc(hidden)]
     pub is_dev: bool,
+    /// `--existing`, or the node has joined: with an empty data directory, the node waits for its cluster, and never creates one.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub is_existing: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -399,6 +403,7 @@ impl Config {
             joined: None,
             auto_shards: false,
             is_dev: true,
+            is_existing: false,
         };
         let checked = config.check().and_then(|()| config.check_data_dir());
         checked.map_err(|wrong| fail(&wrong.key, wrong.reason))?;

@@ -151,6 +151,7 @@ impl SharedSettings {
             nodes,
             auto_shards,
             is_dev: false,
+            is_existing: true,
             joined: Some(Box::new(Joined {
                 founders,
                 placement,
@@ -197,6 +198,13 @@ impl Config {
             founders: self.founders(),
             auto_shards: self.auto_shards,
         })
+    }
+
+    /// Whether this node would create a cluster on an empty disk without asking any other. Nothing tells that from its first start, so no
+    /// other node may have a part of its data.
+    #[must_use]
+    pub fn creates_alone(&self) -> bool {
+        self.nodes.len() == 1 && !self.is_existing && !self.is_dev
     }
 
     /// The nodes of the cluster's config file.

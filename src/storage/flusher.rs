@@ -22,6 +22,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, TryRecvError};
 use std::time::Duration;
 
@@ -270,6 +271,8 @@ impl Flusher {
         quorate_base::fail_point!("journal-sync");
         self.segments.sync().map_err(|e| self.fail(UNKNOWN, &e))?;
         self.note_sync(written);
+        // Before the callbacks, so that no acknowledgement is ahead of it.
+        self.figures.durable_frames.store(self.next, Ordering::Release);
         let noted = self
             .watermark
             .advance(self.next)

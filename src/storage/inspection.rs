@@ -240,9 +240,9 @@ fn check_directory(directory: &Directory) -> io::Result<()> {
             "the data directory {place} was deleted, moved, replaced or unmounted"
         )));
     }
-    let mut all = [""]
-        .into_iter()
-        .chain(FOLDERS)
-        .chain([watermark::NAME, progress::NAME]);
+    let mut all =
+        [""].into_iter()
+            .chain(FOLDERS)
+            .chain([watermark::NAME, progress::NAME, super::positions::NAME]);
     all.try_for_each(|name| directory.usable_size(name).map(drop))
 }

@@ -12,7 +12,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread::JoinHandle;
 
@@ -166,6 +166,7 @@ impl Journal {
         #[expect(clippy::disallowed_methods, reason = "backlog.rs bounds it")]
         let (queue, ops) = channel();
         let (ready, figures) = (segments.ready(), segments.figures());
+        figures.durable_frames.store(next, Ordering::Release);
         let files = JournalFiles::new(Arc::clone(&store.disk), segments.live());
         let flusher = Flusher::new(ops, segments, Arc::clone(&mirror), needs, next, watermark, tell);
         let flusher = start(flusher)?;
@@ -317,6 +318,12 @@ impl Journal {
     #[must_use]
     pub fn figures(&self) -> &JournalFigures {
         &self.inner.figures
+    }
+
+    /// Counts the frames that have become durable since the journal was created. No crash lowers that number.
+    #[must_use]
+    pub fn durable_frames(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.inner.figures.durable_frames)
     }
 
     /// The journal's files, for scrubbing.

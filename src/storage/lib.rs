@@ -8,10 +8,11 @@
 //!    journal/        logs and votes of all groups on this node, in preallocated segments
 //!    watermark       number of the newest acknowledged journal frame
 //!    progress        how far each replica has applied its log, and on which entry the node has died
+//!    peer-positions  how far the journal of each peer has reached
 //!    start-reserve   disk space reserved for a start on a full disk
 //!    is-copy         only in a directory that was started while its node ran on another one
 //!    snapshots/      one sled database per snapshot; the journal names each group's current one
-//!    damaged/        the files that the node has set aside last, if it has found them damaged
+//!    damaged/        the files that the node has set aside last, if it has found them damaged or outdated
 //! ```
 //!
 //! The journal is a sequence of frames. A frame holds records of many groups and takes one sync. The log that
@@ -47,6 +48,8 @@ mod lock;
 mod memory_tests;
 mod mirror;
 mod needs;
+mod notes;
+mod positions;
 mod progress;
 mod records;
 #[cfg(test)]
@@ -72,6 +75,8 @@ pub use inspection::{Inspection, JournalFiles};
 pub use journal::{Done, Journal, StartFlusher, Synced, Tell, flusher_thread};
 pub use lock::DirectoryLock;
 pub use mirror::{GroupLog, Stretch};
+pub use notes::{Note, NoteFile};
+pub use positions::{JournalPosition, PeerPosition, PositionsFile};
 pub use progress::{EntryId, ProgressFile, ProgressNote};
 pub use segments::JournalFigures;
 pub use shelf::Claim;

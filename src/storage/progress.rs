@@ -3,19 +3,11 @@
 //! The file has a slot of fixed size for each group. It is never synced: the kernel keeps a write when the process is killed, and a note that
 //! a power loss has dropped or torn only delays the detection.
 
-use std::collections::BTreeMap;
-use std::io;
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
-use super::{Disk, DiskFile, Store};
-use quorate_base::codec;
+use super::{Note, NoteFile};
 
 pub(super) const NAME: &str = "progress";
-/// A checksum, the encoded group and note, and zeros.
-const SLOT_BYTES: usize = 64;
-const CHECKSUM_BYTES: usize = 4;
 
 /// An entry of a group's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -34,54 +26,13 @@ pub struct ProgressNote {
     pub deaths: Option<(EntryId, u8)>,
 }
 
-/// The file with the notes. The first write creates it.
-pub struct ProgressFile {
-    disk: Arc<dyn Disk>,
-    file: Option<Box<dyn DiskFile>>,
-    slots: BTreeMap<u32, usize>,
-    next_slot: usize,
+impl Note for ProgressNote {
+    const FILE: &'static str = NAME;
+    /// The group.
+    type Key = u32;
 }
 
-fn decode(slot: &[u8]) -> Option<(u32, ProgressNote)> {
-    let (checksum, rest) = slot.split_at(CHECKSUM_BYTES);
-    let is_whole = crc32fast::hash(rest).to_le_bytes() == checksum;
-    codec::decode_first(rest).ok().filter(|_| is_whole)
-}
-
-impl ProgressFile {
-    /// Also returns the intact notes, by group.
-    pub fn open(store: &Store) -> io::Result<(ProgressFile, BTreeMap<u32, ProgressNote>)> {
-        let bytes = store.disk.read(NAME)?.unwrap_or_default();
-        let (mut slots, mut notes) = (BTreeMap::new(), BTreeMap::new());
-        for (at, slot) in bytes.chunks_exact(SLOT_BYTES).enumerate() {
-            if let Some((group, note)) = decode(slot) {
-                slots.insert(group, at);
-                notes.insert(group, note);
-            }
-        }
-        let file = ProgressFile {
-            disk: Arc::clone(&store.disk),
-            file: None,
-            next_slot: slots.values().max().map_or(0, |last| last + 1),
-            slots,
-        };
-        Ok((file, notes))
-    }
-
-    pub fn write(&mut self, group: u32, note: ProgressNote) -> io::Result<()> {
-        let mut slot = [0; SLOT_BYTES];
-        let (checksum, rest) = slot.split_at_mut(CHECKSUM_BYTES);
-        codec::encode_to(&(group, note), &mut &mut *rest).map_err(io::Error::other)?;
-        checksum.copy_from_slice(&crc32fast::hash(rest).to_le_bytes());
-        let at = *self.slots.entry(group).or_insert(self.next_slot);
-        self.next_slot = self.next_slot.max(at + 1);
-        let file = match &mut self.file {
-            Some(file) => file,
-            none => none.insert(self.disk.open(NAME)?),
-        };
-        file.write_at(&slot, (at * SLOT_BYTES) as u64)
-    }
-}
+pub type ProgressFile = NoteFile<ProgressNote>;
 
 #[cfg(test)]
 mod tests {

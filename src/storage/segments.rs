@@ -87,6 +87,7 @@ pub struct JournalFigures {
     /// When the flusher began the work on the disk that it hasn't finished.
     pub(crate) busy_since: Mutex<Option<Instant>>,
     pub(crate) backlog: Backlog,
+    pub(crate) durable_frames: Arc<AtomicU64>,
     bytes: AtomicU64,
 }
 

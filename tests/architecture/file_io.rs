@@ -11,12 +11,12 @@ const LAYERS: &[&str] = &["host", "raft", "cluster", "gateway"];
 const HAND_OVER: &[&str] = &["blocking", "background", "with_store"];
 /// How calls begin that wait for a disk. Methods with common names are recognized by the usual name of their receiver.
 const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_file() .is_dir() .canonicalize() path.exists() \
-    Directory::open Store::open open_store( Journal::open Journal::open_with Snapshots::open ProgressFile::open Archive::start \
+    Directory::open Store::open open_store( Journal::open Journal::open_with Snapshots::open ProgressFile::open PositionsFile::open Archive::start \
     Identity::load Identity::find identity.save( store.keep( store.record( .has_journal( .has_watermark( disk.set_aside( \
     journal.read( journal.space() disk.space() .keep_start_reserve( .keep_state( snapshots.create( snapshots.tidy( claim.read( claim.verify( \
     snapshot::write( snapshot::copy( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
-    last_config( keep_config( last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
+    last_config( keep_config( last_outdated( keep_outdated( last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
     check_records( check_watermark( open_snapshots( read_directory( intact_store( \
     inspection.faults( data_obstacles( journal.verify( archive.measure( check_files(";
 

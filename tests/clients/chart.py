@@ -57,12 +57,18 @@ def only_removed_nodes_are_scaled_away(helm: Helm) -> None:
     refuses(helm, "a node is not ready", nodes=4, forceScaleIn=1)
 
 
-def a_single_node_scales_without_a_restart(helm: Helm) -> None:
-    one, two = (helm.render(nodes=nodes, bootstrapNodes=1)["StatefulSet"] for nodes in (1, 2))
+def a_single_node_restarts_once_before_it_scales(helm: Helm) -> None:
+    grown = {"bootstrapNodes": 1, "settings": {"existing": True}}
+    refuses(helm, "needs --set settings.existing=true", nodes=2, bootstrapNodes=1)
+    helm.install(helm.render(nodes=1, bootstrapNodes=1)["StatefulSet"], {1: READY})
+    refuses(helm, "takes two upgrades", nodes=2, **grown)
+    one = helm.render(nodes=1, **grown)["StatefulSet"]
+    helm.install(one, {1: READY})
+    two = helm.render(nodes=2, **grown)["StatefulSet"]
     assert one["spec"]["template"] == two["spec"]["template"]
     seeds = variables_of_pod(container_of(one), 1)["QUORATE_JOIN"]
     assert seeds.split(",") == [f"cache-{pod}.cache-nodes.shop.svc.cluster.local:7101" for pod in (2, 3)], seeds
-    assert variables(helm, bootstrapNodes=1, settings={"join": ""})["QUORATE_JOIN"] == ""
+    assert variables(helm, nodes=1, bootstrapNodes=1, settings={"join": ""})["QUORATE_JOIN"] == ""
     helm.install(two, {1: READY, 2: READY})
     refuses(helm, "pod cache-2", nodes=1, bootstrapNodes=1)
 
@@ -272,7 +278,7 @@ def wrong_relays_are_refused(helm: Helm) -> None:
 
 TESTS = (
     only_removed_nodes_are_scaled_away,
-    a_single_node_scales_without_a_restart,
+    a_single_node_restarts_once_before_it_scales,
     an_upgrade_renames_pods_only_if_asked,
     reused_values_need_no_new_keys,
     pods_are_scheduled_and_given_time,

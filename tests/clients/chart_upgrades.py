@@ -219,7 +219,11 @@ def two_survivors_of_five_recover_once(operator: Operator) -> None:
 
 
 def a_joined_survivor_starts_before_the_first_pod(operator: Operator) -> None:
-    operator.install("--set nodes=2,bootstrapNodes=1")
+    operator.install("--set nodes=1,bootstrapNodes=1")
+    operator.fails("--set nodes=2,settings.existing=true", "takes two upgrades")
+    for step in ("settings.existing=true", "nodes=2"):
+        operator.upgrade(f"--set {step}")
+        operator.wait_ready()
 
     def has_two_replicas() -> bool:
         ran = operator.pods.run(1, ["replicas", f"--addr={RELEASE}:6379"])

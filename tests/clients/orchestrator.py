@@ -91,6 +91,12 @@ class Orchestrator:
         self.values: Object = {"nodes": first, "bootstrapNodes": first, "clusterDomain": "none", "settings": settings}
         self.workload = self.helm.render(**self.values)["StatefulSet"]
         self.start(*range(1, first + 1))
+        # What a single node needs before others can join it, and from then on.
+        self.lasting: Object = {"existing": True} if first == 1 else {}
+        if self.lasting:
+            self.upgrade(settings=settings | self.lasting)
+            self.pods.stop(1, signal.SIGTERM)
+            self.start(1)
         self.ledger = Ledger(pods)
 
     @property
@@ -167,7 +173,7 @@ class Orchestrator:
         """One rolling update gives the pods their full names, and removes a setting."""
         self.tell("rolling update")
         assert set(self.limits()) == {MAXMEMORY}, self.limits()
-        settings = self.values["settings"] if self.options.keep_setting else {}
+        settings = self.values["settings"] if self.options.keep_setting else self.lasting
         self.upgrade(clusterDomain="cluster.local", settings=settings)
         for pod in range(self.count, 0, -1):
             self.restart(pod, signal.SIGTERM)

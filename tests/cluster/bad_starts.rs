@@ -211,6 +211,58 @@ fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
     TwoOfThree { nodes, copies: 0 }.recovers();
 }
 
+/// Node 3 returns with a snapshot of its volume, and meets only node 2, which has missed the last writes and has restarted itself.
+#[test]
+fn an_old_copy_of_a_volume_joins_no_quorum_and_is_refilled() {
+    allow_elections();
+    let mut cluster = TwoOfThree::new();
+    let old = cluster.copy_of(VICTIM);
+    let mut nodes = cluster.nodes;
+    nodes.start_node(VICTIM);
+    // The first changes of the file may have positions from before the restart.
+    let noted = |nodes: &Nodes| fs::read(nodes.node_dir(2).join("peer-positions")).unwrap_or_default();
+    for _ in 0..3 {
+        let before = noted(&nodes);
+        eventually("node 2 notes further positions", FULL, || {
+            write_all(&mut nodes.client(VICTIM), 1);
+            (noted(&nodes) != before).then_some(())
+        });
+    }
+    nodes.kill(2);
+    write_all(&mut nodes.client(1), 2);
+    nodes.kill_all();
+    let dir = nodes.node_dir(VICTIM);
+    fs::remove_dir_all(&dir).expect("it is there");
+    copy(&old, &dir);
+    let started = nodes.said(VICTIM).matches("not serving clients yet").count();
+    nodes.launch(VICTIM, None);
+    eventually("it has started without its peers", FULL, || {
+        (nodes.said(VICTIM).matches("not serving clients yet").count() > started).then_some(())
+    });
+    nodes.launch(2, None);
+    eventually("it waits for a quorum without itself", FULL, || {
+        nodes
+            .said(VICTIM)
+            .contains("that it lacks. The node refills itself once")
+            .then_some(())
+    });
+    assert!(!dir.join("damaged").exists(), "they may be the last copy");
+    nodes.start_node(1);
+    nodes.wait_ready(VICTIM);
+    nodes.wait_member(VICTIM);
+    read_all(&mut nodes.client(VICTIM), 2);
+
+    // Beside running peers, it finds that out before it starts a replica.
+    nodes.kill(VICTIM);
+    fs::remove_dir_all(&dir).expect("it is there");
+    copy(&old, &dir);
+    nodes.start_node(VICTIM);
+    nodes.wait_member(VICTIM);
+    assert_eq!(nodes.said(VICTIM).matches("is refilled from them").count(), 2);
+    nodes.kill(1);
+    read_all(&mut nodes.client(VICTIM), 2);
+}
+
 #[test]
 fn the_only_copy_is_never_set_aside() {
     allow_elections();

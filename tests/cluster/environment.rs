@@ -98,6 +98,14 @@ impl Node {
         assert!(child.wait().expect("it ends").success());
     }
 
+    /// Restarts a node that has begun alone, so that others can join it.
+    fn open_to_others(&mut self) {
+        self.kill();
+        self.set("EXISTING", "true");
+        self.start();
+        self.client();
+    }
+
     fn empty(&mut self) {
         self.kill();
         fs::remove_dir_all(self.dir.path().join("quorate-node")).expect("it has data");
@@ -170,6 +178,9 @@ fn a_node_with_only_variables_has_its_password_and_lets_another_join() {
 
     let mut second = Node::new();
     second.set("JOIN", &first.peer());
+    second.start();
+    second.ends_with("Restart it with --existing");
+    first.open_to_others();
     second.start();
     let mut client = second.client();
     ok(&mut client, "AUTH sesame");
@@ -307,6 +318,8 @@ fn survive_at(nodes: &mut [Node], replicas: usize) {
 fn one_node_grows_to_five_replicas_and_back_while_a_client_sees_no_error() {
     let mut nodes = vec![Node::new()];
     nodes[0].start();
+    nodes[0].client();
+    nodes[0].open_to_others();
     let (mut admin, client, stop) = (nodes[0].client(), nodes[0].client(), AtomicBool::new(false));
     let done = thread::scope(|scope| {
         let transferring = scope.spawn(|| transfer(client, &stop));
@@ -368,10 +381,11 @@ fn the_nodes_of_a_cluster_that_has_grown_survive_damage_to_their_stores() {
     // All nodes that join may have the same list.
     let seeds = format!("{},{}", nodes[1].peer(), nodes[0].peer());
     nodes[1].set("JOIN", &seeds);
-    for node in &mut nodes {
-        node.start();
-        ok(&mut node.client(), "MSET a 1 b 1 c 1 d 1 e 1");
-    }
+    nodes[0].start();
+    ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1");
+    nodes[0].open_to_others();
+    nodes[1].start();
+    nodes[1].client();
     for (node, rest) in nodes.iter_mut().zip([&[][..], &[0x55; 4096]]) {
         let data = node.dir.path().join("quorate-node");
         node.stop();
@@ -393,6 +407,9 @@ fn grown<const N: usize>() -> [Node; N] {
     ok(&mut nodes[0].client(), "MSET a 1 b 1 c 1 d 1 e 1 f 1 g 1 h 1");
     // Its later starts have today's default.
     nodes[0].set("SHARDS", "");
+    if N > 1 {
+        nodes[0].open_to_others();
+    }
     let seed = nodes[0].peer();
     for node in &mut nodes[1..] {
         node.set("JOIN", &seed);
@@ -403,11 +420,38 @@ fn grown<const N: usize>() -> [Node; N] {
 }
 
 #[test]
+fn an_emptied_first_node_waits_for_its_cluster_and_needs_the_option_that_says_so() {
+    let [mut first, mut second, mut third] = grown();
+    second.kill();
+    third.kill();
+    first.empty();
+    first.start();
+    // The log says this only after the time in which a new node creates its cluster.
+    eventually("it waits", READY, || {
+        first
+            .said()
+            .contains("waiting for a call from its cluster")
+            .then_some(())
+    });
+    assert!(!first.is("started"));
+    second.start();
+    third.start();
+    assert_eq!(first.get("a").as_deref(), Some("1"));
+
+    first.kill();
+    first.set("EXISTING", "false");
+    first.start();
+    first.ends_with("Start it with --existing");
+}
+
+/// As when its machine is set up again by the commands of its first start.
+#[test]
 fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way() {
     let [mut first, mut second, mut third] = grown();
     second.kill();
     third.kill();
     first.empty();
+    first.set("EXISTING", "");
     first.start();
     ok(&mut first.client(), "SET stray 1");
     second.start();
@@ -430,6 +474,7 @@ fn a_first_node_that_has_taken_writes_in_a_new_cluster_keeps_them_and_gives_way(
     let mut moved = Node::new();
     moved.set("BOOTSTRAP", &moved.peer());
     moved.set("JOIN", &third.peer());
+    moved.set("EXISTING", "true");
     moved.set_secret();
     moved.start();
     assert_eq!(moved.get("a").as_deref(), Some("1"));

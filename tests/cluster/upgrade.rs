@@ -157,20 +157,6 @@ fn a_new_cluster_begins_with_the_newest_rules() {
     reaches(&nodes, FINAL);
 }
 
-#[test]
-fn a_new_cluster_has_nothing_to_finalize_if_a_node_starts_late() {
-    allow_elections();
-    let mut nodes = Nodes::prepare(|text| text);
-    for node in [1, 2] {
-        nodes.launch(node, None);
-    }
-    eventually("two nodes have begun", 3 * SOON, || {
-        upgrade(&nodes, &[]).1["rules"].as_u64()
-    });
-    nodes.start_node(3);
-    reaches(&nodes, FINAL);
-}
-
 /// A backup's steps have deadlines of 200 ms, and it gives up if one is refused for good.
 #[test]
 fn a_group_that_is_about_to_follow_the_rules_does_not_ask_for_an_upgrade() {

@@ -51,6 +51,8 @@ pub struct Host {
     busy_percent: u32,
     /// Its disk fails, so the node may end by itself.
     pub may_end: Arc<AtomicBool>,
+    /// Its node may find its volume outdated.
+    pub has_old_volume: bool,
     pub up: bool,
     /// The runtime of its current process.
     pub runtime: Rc<Cell<Option<tokio::runtime::Id>>>,
@@ -137,6 +139,7 @@ impl Host {
                 0
             },
             may_end: Arc::default(),
+            has_old_volume: false,
             up: true,
             runtime: Rc::default(),
             ready: Rc::default(),

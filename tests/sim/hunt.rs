@@ -115,7 +115,6 @@ hunts! {
     }
     OF_NEIGHBOURS {
         empty_node_trusts_any_peer: 1, "a node is in a foreign cluster";
-        silence_taken_for_empty: 1, "a node is in a second cluster";
         first_node_listens_briefly: 0, "a node is in a second cluster";
         any_claim_followed: 0, "a node is in a foreign cluster";
         copy_linked: 0, "a copy of a node";
@@ -126,7 +125,12 @@ hunts! {
         taken_place_not_refilled: 0, "counts as a voter";
         new_node_ready_at_once: 0, "a replica is missing";
         claim_ignored: 0, "two clusters serve side by side";
-        old_volume_accepted: 0, REPLACED | "a lost write";
+        old_volume_accepted: 0, REPLACED | "a lost write" | "a quorum lacks an acknowledged write";
+        short_journal_accepted: 3, REPLACED | STALE | "a quorum lacks an acknowledged write";
+        positions_forgotten: 3, REPLACED | STALE | "a quorum lacks an acknowledged write";
+        claimants_unasked: 4, STALE | "an old volume serves";
+        silence_taken_for_empty: 3, "a node is in a second cluster";
+        creator_admits_nodes: 4, "a node is in a second cluster";
     }
     OF_PIPELINES {
         pipelines_unordered: 0, CYCLE;

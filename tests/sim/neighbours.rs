@@ -16,7 +16,7 @@ use rand::seq::SliceRandom;
 use crate::client::{Client, text};
 use crate::disk::SimDisk;
 use crate::members::REPLICAS;
-use crate::process::{Program, node_file};
+use crate::process::{Program, Runs, node_file};
 use crate::profile::{Profile, Scenario, config};
 use crate::world::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, World, address, client_address};
 
@@ -24,7 +24,7 @@ use crate::world::{ADMIN_PORT, CLIENT_PORT, PEER_PORT, World, address, client_ad
 const SPARE: [usize; 2] = [3, 4];
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// Longer than any node waits before it creates or joins a cluster.
-const DECIDES: Duration = Duration::from_secs(5);
+pub const DECIDES: Duration = Duration::from_secs(5);
 const STEP: Duration = Duration::from_secs(30);
 
 impl Profile {
@@ -50,7 +50,7 @@ fn place(config: &mut Config, node: usize, host: usize) {
 }
 
 impl World<'_> {
-    fn cluster_on(&self, host: usize) -> Option<u128> {
+    pub fn cluster_on(&self, host: usize) -> Option<u128> {
         let store = Store::open(Arc::new(self.hosts[host].disk.copy_of("store"))).ok()?;
         Some(Identity::find(&store).ok()??.cluster_id)
     }
@@ -62,7 +62,7 @@ impl World<'_> {
     }
 
     /// Runs for a time, and checks the disks meanwhile. The nodes on `strangers` are not the first cluster's.
-    fn check_disks(&mut self, first: u128, strangers: &[usize], span: Duration) {
+    pub fn check_disks(&mut self, first: u128, strangers: &[usize], span: Duration) {
         let end = self.sim.elapsed() + span;
         while self.sim.elapsed() < end {
             self.run_for(CHECK_EVERY);
@@ -101,7 +101,7 @@ impl World<'_> {
     }
 
     /// Stops a host's node, and takes its volume away.
-    fn unmount(&mut self, host: usize) -> SimDisk {
+    pub fn unmount(&mut self, host: usize) -> SimDisk {
         let volume = SimDisk::new(0, 0);
         self.crash(host);
         self.hosts[host].disk.swap(&volume);
@@ -109,7 +109,7 @@ impl World<'_> {
     }
 
     /// Gives a host a volume and its usual program.
-    fn mount(&mut self, host: usize, volume: &SimDisk) {
+    pub fn mount(&mut self, host: usize, volume: &SimDisk) {
         self.crash(host);
         self.hosts[host].disk.swap(volume);
         self.hosts[host].program.take();
@@ -123,26 +123,28 @@ impl World<'_> {
         second
     }
 
-    /// The machine of the node that creates clusters goes silent, and starts empty before its network is back.
+    /// The machine of the node that creates clusters goes silent, and starts empty before its network is back. It was set up again, and so
+    /// lacks its `--existing`. A lone founder then ends, and asks for that.
     fn return_from_silence(&mut self, first: u128) {
         self.crash(0);
+        let runs = self.hosts[0].runs.replace(Runs::Founder);
+        self.hosts[0]
+            .may_end
+            .store(runs != Runs::Founder, Ordering::Relaxed);
         (1..REPLICAS).for_each(|other| self.hold(0, other));
         self.run_for(Duration::from_secs(1));
         self.empty_disk(0);
         self.check_disks(first, &[], Duration::from_secs(2));
         (1..REPLICAS).for_each(|other| self.release(0, other));
         self.check_disks(first, &[], DECIDES);
+        self.hosts[0].runs.set(runs);
         self.history.count("silent machines");
     }
 
-    /// Two of three founders start without their volumes. The third is silent, or with a token even down.
+    /// Two of three founders start without their volumes. The third is silent. `orchestrator.rs` has one that is down.
     fn start_without_volumes(&mut self, first: u128) {
         let volumes = [0, 1].map(|host| self.unmount(host));
-        if config(&self.profile).cluster.token.is_empty() {
-            (0..2).for_each(|host| self.hold(host, 2));
-        } else {
-            self.crash(2);
-        }
+        (0..2).for_each(|host| self.hold(host, 2));
         (0..2).for_each(|host| self.start_node(host));
         self.check_disks(first, &[], DECIDES);
         for (host, volume) in volumes.iter().enumerate() {
@@ -195,6 +197,7 @@ impl World<'_> {
         let (host, mut moved) = (SPARE[0], config(&self.profile));
         let program = if original < moved.nodes.len() {
             place(&mut moved, original, host);
+            moved.is_existing = true;
             Program::Configured(Arc::new(moved), original as u64 + 1)
         } else {
             Program::Joins(Box::new(node_file(host as u64 + 1, [1], "")))
@@ -202,6 +205,7 @@ impl World<'_> {
         self.crash(host);
         self.hosts[host].disk.copy_from(&self.hosts[original].disk);
         self.hosts[host].may_end.store(true, Ordering::Relaxed);
+        self.hosts[host].has_old_volume = true;
         self.cut_both(host, original);
         self.run_program(host, program);
         let (end, members) = (self.sim.elapsed() + STEP, self.map().nodes);

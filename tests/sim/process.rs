@@ -25,6 +25,8 @@ const RESTART: Duration = Duration::from_secs(1);
 pub enum Runs {
     /// A node of the cluster's config file.
     Founder,
+    /// The same with `--existing`.
+    ExistingFounder,
     /// A node with a file of its own, as by `quorate server --join`.
     Newcomer,
     Nothing,
@@ -54,6 +56,8 @@ pub struct Process {
     pub removed: Rc<Cell<bool>>,
     /// Why nodes ended that had no reason to.
     pub ended: Rc<RefCell<Vec<String>>>,
+    /// The hosts whose nodes start again at once, as in `src/cli/run.rs`.
+    pub outdated: Rc<RefCell<Vec<u64>>>,
     pub history: Shared,
 }
 
@@ -67,6 +71,11 @@ impl Process {
             (Some(Program::Configured(config, node)), _) => self.serve(config, node, &ready).await,
             (Some(Program::Joins(file)), _) => Box::pin(self.join(*file, &ready)).await,
             (None, Runs::Founder) => self.serve(Arc::clone(&self.config), host, &ready).await,
+            (None, Runs::ExistingFounder) => {
+                let mut config = Config::clone(&self.config);
+                config.is_existing = true;
+                self.serve(Arc::new(config), host, &ready).await
+            }
             (None, Runs::Newcomer) => {
                 let file = node_file(host, (1..=self.hosts).filter(|&other| other != host), "");
                 Box::pin(self.join(file, &ready)).await
@@ -76,6 +85,8 @@ impl Process {
         self.history.tell(|| format!("node {host} ends: {why}"));
         if why.contains("was removed from") {
             self.removed.set(true);
+        } else if why == "Err(Start(Outdated))" {
+            self.outdated.borrow_mut().push(host);
         } else if !self.may_end.load(Ordering::Relaxed) {
             self.ended.borrow_mut().push(format!("node {host}: {why}"));
         }

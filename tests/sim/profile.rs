@@ -132,6 +132,8 @@ pub enum Scenario {
     Growing,
     /// An orchestrator changes nodes as fast as the probes allow.
     Orchestrated,
+    /// The orchestrator restores old volumes and empties majorities while nodes are down.
+    Outages,
     /// The first node creates a new cluster while the others are down.
     Claimed,
     /// Machines go silent, volumes are copied, and a second cluster reuses an address (`neighbours.rs`).
@@ -478,6 +480,7 @@ pub fn config(profile: &Profile) -> Config {
             | Scenario::Placement(_)
             | Scenario::Sparing(..)
             | Scenario::Orchestrated
+            | Scenario::Outages
             | Scenario::Neighbours { .. }
             | Scenario::Sharding
     ) {
@@ -494,7 +497,7 @@ pub fn config(profile: &Profile) -> Config {
     }
     if matches!(
         profile.scenario,
-        Scenario::Orchestrated | Scenario::Neighbours { .. }
+        Scenario::Orchestrated | Scenario::Outages | Scenario::Neighbours { .. }
     ) {
         // Its nodes start as those of `quorate server` do.
         config.is_dev = false;

@@ -99,9 +99,19 @@ series! {
         events: ["repaired journals", "repaired snapshots", "shards served without the first coordinator"],
     }
     OF_ORCHESTRATORS: an_orchestrator_that_trusts_the_probes_loses_nothing {
-        seeds: 3,
+        seeds: 5,
         draw: Profile::draw_orchestrated,
-        events: ["first nodes claimed", "disks replaced", "machines replaced", "nodes removed", "txns committed"],
+        events: [
+            "old volumes restored",
+            "old volumes restored in outages",
+            "volumes from before the growth",
+            "majorities emptied",
+            "first nodes claimed",
+            "disks replaced",
+            "machines replaced",
+            "nodes removed",
+            "txns committed",
+        ],
     }
     /// These seeds have one and three founders, with and without a token.
     OF_NEIGHBOURS: a_node_serves_only_its_own_cluster {

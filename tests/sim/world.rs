@@ -17,6 +17,7 @@ use turmoil::Sim;
 
 use crate::asking::Question;
 use crate::disk::SnapshotFaults;
+use crate::growing::host_of;
 use crate::history::{History, Shared};
 use crate::hosts::{DriftingClock, Host};
 use crate::pauses::gate;
@@ -46,6 +47,8 @@ pub struct World<'a> {
     pub question: Option<Question>,
     /// Why nodes ended that had no reason to.
     ended: Rc<RefCell<Vec<String>>>,
+    /// The numbers of the hosts whose nodes have just found their volumes outdated.
+    outdated: Rc<RefCell<Vec<u64>>>,
 }
 
 pub fn address(node: u64, port: u16) -> SocketAddr {
@@ -90,6 +93,7 @@ impl World<'_> {
             stop: Rc::default(),
             question: None,
             ended: Rc::default(),
+            outdated: Rc::default(),
         };
         world
             .history
@@ -125,6 +129,7 @@ impl World<'_> {
                 may_end: Arc::clone(&host.may_end),
                 removed: Rc::clone(&host.removed),
                 ended: Rc::clone(&self.ended),
+                outdated: Rc::clone(&self.outdated),
                 history: Rc::clone(&self.history),
             };
             let (ready, runtime) = (Rc::clone(&host.ready), Rc::clone(&host.runtime));
@@ -174,6 +179,16 @@ impl World<'_> {
 
     pub fn step(&mut self) -> bool {
         let over = self.sim.step().expect("no node or client fails");
+        for host in self.outdated.take().into_iter().map(host_of) {
+            // Only scenarios that restore or copy a volume may get here.
+            assert!(
+                self.hosts[host].has_old_volume,
+                "a current volume is taken for an old one, on host {}",
+                host + 1
+            );
+            self.crash(host);
+            self.start_node(host);
+        }
         let ended = self.ended.borrow();
         assert!(ended.is_empty(), "a node ended by itself: {ended:?}");
         over
@@ -238,6 +253,7 @@ impl World<'_> {
             Scenario::Revived => self.have_a_leader_revived(),
             Scenario::Candidate => self.have_a_candidate_wait(),
             Scenario::Orchestrated => self.have_an_orchestrator_work(),
+            Scenario::Outages => self.have_volumes_mixed_up(),
             Scenario::Claimed => self.have_the_first_node_claimed(),
             Scenario::Neighbours { .. } => self.have_neighbours(),
             Scenario::Growing => self.have_the_cluster_grow(),

@@ -10,6 +10,28 @@
 {{- end }}
 {{- end }}
 
+{{/* A first pod that would create a second cluster on an empty volume lets no other join. */}}
+{{- define "quorate.checkGrowth" -}}
+{{- if and (eq (include "quorate.bootstrapCount" . | int) 1) (gt (int .Values.nodes) 1) }}
+{{- $isSet := (include "quorate.settings" . | fromJson).existing | include "quorate.isOn" }}
+{{- $steps := "upgrade with --set nodes=1,settings.existing=true, which restarts the pod, and raise nodes when it is ready again" }}
+{{- /* Kubernetes restarts pod 1 only when the new pods are ready, and they would wait for that restart. */}}
+{{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+{{- $isRunning := "" }}
+{{- range (first .spec.template.spec.containers).env }}
+{{- if eq .name "QUORATE_EXISTING" }}{{ $isRunning = include "quorate.isOn" .value }}{{ end }}
+{{- end }}
+{{- if and (not $isRunning) (eq (add (dig "spec" "ordinals" "start" 1 .) .spec.replicas | int) 2) }}
+{{- fail (print "a single node takes two upgrades to grow. First " $steps) }}
+{{- end }}
+{{- end }}
+{{- if not $isSet }}
+{{- fail (print "a cluster that has grown from one node needs --set settings.existing=true. For a new one, prefer bootstrapNodes=3. Or "
+  "install it with nodes=1, " $steps) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- define "quorate.checkNames" -}}
 {{- with include "quorate.installedBootstrap" . }}
 {{- $count := splitList "," . | len }}

@@ -15,6 +15,11 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 {{- end }}
 {{- end }}
 
+{{/* Takes the value of QUORATE_EXISTING. Gives "true" if the server takes it for that, or nothing. */}}
+{{- define "quorate.isOn" -}}
+{{- if has (toString . | lower) (list "true" "t" "yes" "y" "on" "1") }}true{{ end }}
+{{- end }}
+
 {{/* What follows POD.SERVICE in the names of pods. An upgrade keeps it unless asked, since certificates depend on it. */}}
 {{- define "quorate.domain" -}}
 {{- $installed := include "quorate.installedBootstrap" . | splitList ":" | first }}
@@ -63,7 +68,7 @@ app.kubernetes.io/instance: {{ .root.Release.Name }}
 {{- if $domain }}
 {{- $_ := set $all "bind" "" }}
 {{- end }}
-{{- /* If the first pod loses its volume, it asks these for its cluster before it would create one. They needn't exist. */}}
+{{- /* If the first pod loses its volume, it asks these for its cluster. They needn't exist. */}}
 {{- if eq (int .Values.bootstrapNodes) 1 }}
 {{- $_ := set $all "join" (list (printf $peer 2) (printf $peer 3) | join ",") }}
 {{- end }}

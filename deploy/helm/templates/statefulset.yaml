@@ -6,6 +6,7 @@
 {{- fail "Kubernetes creates no pods for a StatefulSet whose name has more than 52 characters. Choose a shorter name for the release" }}
 {{- end }}
 {{- include "quorate.checkUpgrade" . }}
+{{- include "quorate.checkGrowth" . }}
 {{- $first := include "quorate.firstPod" . }}
 {{- /* Without this, the cluster autoscaler never removes a machine with such a pod. */}}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}

@@ -215,6 +215,12 @@ impl Node {
         self.inner.router.map().get().removed.contains(&self.inner.id)
     }
 
+    /// Whether a peer has found the node's data directory outdated. The node ends then, and its next start refills it.
+    #[must_use]
+    pub fn is_outdated(&self) -> bool {
+        *self.inner.links.outdated().borrow()
+    }
+
     #[must_use]
     pub fn is_refilling(&self) -> bool {
         self.inner.groups.is_refilling()

@@ -299,6 +299,8 @@ async fn give_up(why: String, starting: &Starting, shared: &Shared, node: &Node)
     if node.was_removed() {
         tracing::warn!("stopping: {why}");
         stopping::leave(starting, shared, node).await;
+    } else if node.is_outdated() {
+        return StartError::Outdated.into();
     }
     ServerError::Fatal(why)
 }

@@ -143,10 +143,13 @@ impl Starting {
         }
         match self.inner.links.get() {
             None => "the node is reading its data".into(),
+            Some(links) if links.missing().is_empty() && !links.has_cluster() => {
+                "the data directory is empty, and the node is waiting for a call from its cluster. With --existing, it creates no new one".into()
+            }
             Some(links) if links.missing().is_empty() => "the node is loading its data".into(),
             Some(links) => format!(
-                "the node is waiting for peers to bootstrap or join a cluster: {}. A new cluster with a `token` begins only when all of its \
-                 nodes run. If the cluster exists and all of these were removed, join this machine as a new node (`quorate init node`)",
+                "the node is waiting for peers to bootstrap or join a cluster: {}. A new cluster begins only when all of its nodes \
+                 run, and never with --existing. If the cluster exists and all of these were removed, join this machine as a new node (`quorate init node`)",
                 list(&links.missing())
             ),
         }

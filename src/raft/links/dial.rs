@@ -3,7 +3,7 @@
 //! Of two nodes, the one with the lower id makes the link. The other one only tests whether it can connect, so that its log and status
 //! can name a reason as well.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -45,23 +45,7 @@ pub(crate) struct Trouble {
     refused: bool,
 }
 
-/// Whether a failed attempt to link shows that no node of this cluster runs at the address. After a timeout or a broken connection, one may.
-fn shows_absence(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionRefused, InvalidData, NotFound, PermissionDenied};
-    matches!(
-        error.kind(),
-        ConnectionRefused | NotFound | PermissionDenied | InvalidData
-    )
-}
-
 impl Links {
-    /// The peers with higher ids that were just found not to run: nothing listens at the address, the name is unknown, or another node is
-    /// there. Silent peers are not among them.
-    #[must_use]
-    pub fn absent(&self) -> BTreeSet<NodeId> {
-        self.inner.absent.lock().clone()
-    }
-
     /// Peers without a link, with the reasons.
     #[must_use]
     pub fn missing(&self) -> Vec<Missing> {
@@ -146,7 +130,6 @@ impl Links {
         let relay_in = |all: &BTreeMap<NodeId, Detour>| all.get(&peer).map(|detour| detour.relay);
         while self.is_current(peer, &to) {
             let relay = relay_in(&detours.borrow());
-            self.inner.absent.lock().remove(&peer);
             let linked = async {
                 if relay.is_some() {
                     return self.run(self.open(peer, relay).await?, Some((peer, None))).await;
@@ -161,10 +144,7 @@ impl Links {
                 biased;
                 ended = linked => match ended {
                     Ok(()) => delay = DIAL_MIN_MS,
-                    Err(e) => {
-                        self.inner.absent.lock().extend(shows_absence(&e).then_some(peer));
-                        tracing::debug!(peer, %addr, relay, "no link: {e}");
-                    }
+                    Err(e) => tracing::debug!(peer, %addr, relay, "no link: {e}"),
                 },
                 _ = detours.wait_for(|all| relay_in(all) != relay) => {
                     delay = DIAL_MIN_MS;

@@ -4,6 +4,7 @@
 //! ```text
 //!  frame: length (u32), kind (u8), bytes
 //!  kind:  WHOLE, a short message; PIECE … PIECE LAST, the long message that is being sent
+//!         POSITION, since wire version 21: that of the sender's journal (`volumes.rs`), as three u64
 //!  empty frame: a sign of life
 //! ```
 //!
@@ -17,10 +18,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio_util::codec::LengthDelimitedCodec;
 
 use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX};
+use quorate_storage::JournalPosition;
 
 const WHOLE: u8 = 0;
 const PIECE: u8 = 1;
 const LAST: u8 = 2;
+const POSITION: u8 = 3;
+const POSITION_FRAME_BYTES: u32 = 25;
 
 /// A message that grows beyond this gets room for the largest one, so that it isn't copied again. Untouched memory costs nothing.
 const COPIED_BYTES_MAX: usize = 8 << 20;
@@ -43,6 +47,23 @@ fn put_frame(kind: u8, bytes: &[u8], out: &mut BytesMut) -> io::Result<()> {
     out.put_u8(kind);
     out.put_slice(bytes);
     Ok(())
+}
+
+pub(crate) fn put_position(position: JournalPosition, out: &mut BytesMut) {
+    out.put_u32(POSITION_FRAME_BYTES);
+    out.put_u8(POSITION);
+    out.put_u64(position.refill);
+    out.put_u64(position.process);
+    out.put_u64(position.frames);
+}
+
+/// `None` for frames of other kinds, which are for [`Incoming::take`].
+pub(crate) fn position_in(mut frame: &[u8]) -> Option<JournalPosition> {
+    (frame.len() == POSITION_FRAME_BYTES as usize && frame.get_u8() == POSITION).then(|| JournalPosition {
+        refill: frame.get_u64(),
+        process: frame.get_u64(),
+        frames: frame.get_u64(),
+    })
 }
 
 /// Turns the messages of one side of a link into frames.
@@ -184,6 +205,21 @@ mod tests {
             "{:?}",
             heard.iter().map(Bytes::len).collect::<Vec<_>>()
         );
+    }
+
+    #[test]
+    fn a_position_is_encoded_as_in_wire_version_21() {
+        let position = JournalPosition {
+            refill: 7,
+            process: 8,
+            frames: 9,
+        };
+        let mut out = BytesMut::new();
+        put_position(position, &mut out);
+        let numbers = [7_u64, 8, 9].map(u64::to_be_bytes).concat();
+        assert_eq!(out, [&[0, 0, 0, 25, 3][..], &numbers].concat());
+        assert_eq!(position_in(&out[4..]), Some(position));
+        assert_eq!(position_in(&[WHOLE; 25]), None);
     }
 
     #[test]

@@ -13,7 +13,7 @@ mod calls;
 mod connection;
 mod pool;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
@@ -23,7 +23,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 pub use self::calls::AnswerParts;
 use self::connection::Conn;
@@ -34,7 +34,7 @@ use super::dial::Trouble;
 use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
 use super::peers::Peers;
-use super::refills::{self, Refills};
+use super::volumes::Volumes;
 use super::wire::{Call, Hello, Offer, Pool, Return, newest_wire_version, versions};
 use quorate_base::NodeId;
 use quorate_host::files::{self, Caller};
@@ -105,8 +105,6 @@ pub(crate) struct Inner {
     pub(super) peers: Mutex<Peers>,
     /// Why peers aren't linked.
     pub(crate) troubles: Mutex<BTreeMap<NodeId, Trouble>>,
-    /// See [`Links::absent`].
-    pub(super) absent: Mutex<BTreeSet<NodeId>>,
     pub(super) token: Mutex<String>,
     pub(super) trusted: Mutex<Option<u128>>,
     pub(super) copies: Copies,
@@ -114,8 +112,7 @@ pub(crate) struct Inner {
     greeting: Mutex<Greeting>,
     /// Set while this node may take the layout of a peer. Locked before `greeting`.
     open_layout: Mutex<Option<LayoutFits>>,
-    pub(super) refills: watch::Sender<Refills>,
-    pub(super) outdated: Notify,
+    pub(super) volumes: Volumes,
     pub(super) conns: RwLock<BTreeMap<NodeId, Link>>,
     next_call: AtomicU64,
     next_conn: AtomicU64,
@@ -177,15 +174,13 @@ impl Links {
                 peers: Mutex::new(Peers::new(&options.peers)),
                 copies: Copies::new(options.peers.get(&options.node).cloned().unwrap_or_default()),
                 options,
-                absent: Mutex::default(),
                 token: Mutex::default(),
                 trusted: Mutex::default(),
                 troubles: Mutex::default(),
                 detours: Detours::default(),
                 greeting: Mutex::new(Greeting { hello, offer }),
                 open_layout: Mutex::default(),
-                refills: watch::Sender::default(),
-                outdated: Notify::new(),
+                volumes: Volumes::default(),
                 conns: RwLock::default(),
                 next_call: AtomicU64::new(1),
                 next_conn: AtomicU64::new(1),
@@ -212,6 +207,12 @@ impl Links {
     #[must_use]
     pub fn layout(&self) -> String {
         self.greeting().hello.layout
+    }
+
+    /// Whether this node has created or adopted a cluster.
+    #[must_use]
+    pub fn has_cluster(&self) -> bool {
+        self.inner.greeting.lock().hello.cluster_id.is_some()
     }
 
     /// If this changes the layout, the present handshake still fails, and the next one succeeds.
@@ -394,9 +395,7 @@ impl Links {
             }
         };
         let version = greeting::agree(peer, &theirs.speaks()).inspect_err(refused)?;
-        if version >= refills::SINCE {
-            self.compare_refills(stream, mine, &theirs.hello).await?;
-        }
+        self.compare_volumes(stream, mine, &theirs.hello, version).await?;
         let vetted = self.vet_peer(stream, (mine, &theirs.hello), version, expected);
         let process = vetted.await.inspect_err(refused)?;
         // Only now, or an empty node would take the layout of a foreign cluster.

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! `wire` defines the messages, and since which version they exist. `dial` and `greeting` make the connections to the nodes in `peers`.
-//! `detours` and `relay` lead a link through a third node if its direct path is cut or slow. `refills` refuses outdated data directories,
+//! `detours` and `relay` lead a link through a third node if its direct path is cut or slow. `volumes` refuses outdated data directories,
 //! `affiliation` the empty nodes of other clusters, and `copies` a second process of a node.
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `commit_index` delays commit indexes, so that they
 //! travel with log entries. `guards` keeps stale calls from doing harm.
@@ -24,12 +24,12 @@ pub(crate) mod link;
 pub(crate) mod network;
 pub(crate) mod newcomers;
 mod peers;
-mod refills;
 mod relay;
+mod volumes;
 mod whereabouts;
 pub(crate) mod wire;
 
 pub use affiliation::{Affiliation, address_hash};
 pub use detours::Detour;
 pub use dial::Missing;
-pub use refills::Refills;
+pub use volumes::Refills;

@@ -9,6 +9,7 @@
 //! | waits for its seeds | it asks the sender too ([`Claimants`]) |
 //! | is about to create a cluster | it waits to be refilled instead (`host::Callers`), or ends if only its token differs |
 //! | has created one while all others were down | it ends (`start/claimed.rs`) |
+//! | is of that cluster, but knows no other node | it asks the sender whether its volume is an old copy (`start/volumes.rs`) |
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -60,7 +61,7 @@ struct Evidence {
 }
 
 impl Claim {
-    pub(super) fn decode(message: &[u8]) -> Option<Claim> {
+    pub(crate) fn decode(message: &[u8]) -> Option<Claim> {
         let (mut claim, used) = codec::decode_prefix::<Claim>(message).ok()?;
         if used < message.len() {
             claim.evidence = Some(codec::decode_first(&message[used..]).ok()?);
@@ -98,6 +99,14 @@ impl Claim {
         let is_meant =
             claimed == me && self.fits(config) && matches!(&config.nodes[..], [only] if is_here(only));
         (is_meant && token != config.cluster.token).then_some(token)
+    }
+
+    /// Asks the sender about this node's volume, if both are of the same cluster. Doesn't wait for the answer.
+    pub(crate) fn ask_sender(&self, cluster_id: u128, links: &Links) {
+        if self.cluster_id == cluster_id && !mutant::is(Mutant::ClaimantsUnasked) {
+            let (links, sender) = (links.clone(), self.sender.clone());
+            quorate_host::spawn(async move { links.ask_about_volume(sender).await });
+        }
     }
 
     fn fits(&self, config: &Config) -> bool {
@@ -143,6 +152,8 @@ pub(super) struct Claimants<'a> {
     token: &'a str,
     seeds: &'a [String],
     senders: Mutex<Vec<String>>,
+    /// The config, if it names the node as a founder.
+    founder: Option<&'a Config>,
 }
 
 impl<'a> Claimants<'a> {
@@ -153,6 +164,14 @@ impl<'a> Claimants<'a> {
             token,
             seeds,
             senders,
+            founder: None,
+        }
+    }
+
+    pub(super) fn of_founder(config: &'a Config, me: &'a NodeSection, seeds: &'a [String]) -> Claimants<'a> {
+        Claimants {
+            founder: Some(config),
+            ..Claimants::new(me, &config.cluster.token, seeds)
         }
     }
 
@@ -199,8 +218,11 @@ impl<'a> Claimants<'a> {
 
     fn note(&self, claim: Claim) {
         let mut senders = self.senders.lock();
+        // The only founder of a cluster without a token gets no evidence.
+        let is_bare = claim.evidence.is_none() && self.token.is_empty();
+        let is_for_founder = is_bare && self.founder.is_some_and(|config| claim.fits(config));
         if claim.address.eq_ignore_ascii_case(&self.me.peer_address())
-            && claim.is_for_joining(self.token, self.seeds)
+            && (is_for_founder || claim.is_for_joining(self.token, self.seeds))
             && !senders.contains(&claim.sender)
         {
             if CLAIMANTS_MAX.is_reached(senders.len()) {

@@ -18,10 +18,10 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::rpc::router::Router;
 use quorate_base::bounds::CALLERS_MAX;
-use quorate_base::{GroupId, NodeId, codec};
+use quorate_base::{GroupId, Mutant, NodeId, codec, mutant};
 use quorate_config::Config;
 use quorate_machine::map::{ClusterMap, Member};
-use quorate_raft::{Admit, Affiliation, Links};
+use quorate_raft::{Admit, Links};
 
 /// How long to look for the leader. The newcomer waits for longer.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -132,11 +132,15 @@ pub(crate) fn answers(
     config: Arc<Config>,
     cluster_id: u128,
     router: Router,
-    affiliation: Affiliation,
+    links: Links,
     claims: mpsc::Sender<Claim>,
 ) -> Admit {
+    let affiliation = links.affiliation();
     Arc::new(move |request: Bytes| {
         if let Some(claim) = Claim::decode(&request) {
+            if router.map().get().nodes.len() == 1 {
+                claim.ask_sender(cluster_id, &links);
+            }
             if claim.concerns(cluster_id, &router.map().get())
                 && claim.is_for_founder(&config, router.me(), &affiliation)
             {
@@ -170,6 +174,11 @@ async fn answer(request: &[u8], config: &Config, cluster_id: u128, router: &Rout
     }
     if let Some(why) = objection(&request, &config.cluster.name, cluster_id) {
         return Answer::Refused(why);
+    }
+    if request.home.is_none() && config.creates_alone() && !mutant::is(Mutant::CreatorAdmitsNodes) {
+        let why = "it began alone, and would create a second cluster if it lost its disk. Restart it with --existing or \
+                   QUORATE_EXISTING=true, and then start this node again";
+        return Answer::Refused(NotAdmitted::Unusable(why.into()));
     }
     let admitted = |node, map| {
         Answer::Admitted(Box::new(Joined {

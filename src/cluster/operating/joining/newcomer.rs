@@ -9,7 +9,7 @@ use super::error::JoinError;
 use super::remembered::{Joined, keep_seeds, known_nonce, last_seeds, member_of, nonce, remembered};
 use super::{Answer, Request, UNKNOWN};
 use crate::rpc::payloads::NotAdmitted;
-use quorate_base::{Mutant, NodeId, codec, mutant};
+use quorate_base::{NodeId, codec};
 use quorate_config::{Config, NodeFile, NodeSection, SharedSettings};
 use quorate_host::{Network, look_up};
 use quorate_machine::map::{ClusterMap, Member};
@@ -175,18 +175,21 @@ pub async fn look_for_cluster(
     if seeds.is_empty() {
         return Ok(());
     }
-    let claimants = Claimants::new(me, &request.token, seeds);
-    let found = claimants.listen_during(network, find_cluster(network, &claimants, &request));
+    let claimants = Claimants::of_founder(config, me, seeds);
+    let finding = find_cluster(network, &claimants, &request, config.is_existing);
+    let found = claimants.listen_during(network, finding);
     found
         .await?
         .map_or(Ok(()), |joined| Ok(joined.settle_in(store, true)?))
 }
 
-/// Asks the seeds until one is a member of the cluster, or none can be. A seed that is silent may have all the data.
+/// Asks the seeds until one is a member of the cluster, or none can be. A seed that is silent may have all the data. If the cluster
+/// `exists`, so may one that is down.
 async fn find_cluster(
     network: &dyn Network,
     claimants: &Claimants<'_>,
     request: &Request,
+    exists: bool,
 ) -> Result<Option<Joined>, JoinError> {
     let mut told = false;
     loop {
@@ -197,19 +200,19 @@ async fn find_cluster(
             match understand(answer, &seed, request) {
                 Ok(joined) => return Ok(Some(joined)),
                 // A resolver may need longer than a call to find that a name doesn't exist.
-                Err(JoinError::Nobody(_)) if is_away || look_up(&seed).await.is_err() => {}
+                Err(JoinError::Nobody(_)) if !exists && (is_away || look_up(&seed).await.is_err()) => {}
                 Err(JoinError::Nobody(why)) => silent.extend(why),
                 Err(error) if error.is_final() => return Err(error),
                 Err(error) => refused = refused.or(Some(error)),
             }
         }
-        if silent.is_empty() || mutant::is(Mutant::SilenceTakenForEmpty) {
+        if silent.is_empty() {
             return refused.map_or(Ok(None), Err);
         }
         if !std::mem::replace(&mut told, true) {
             tracing::warn!(
                 "the data directory is empty, and a node that may have this cluster's data doesn't answer: {}. Waiting for it. To create a \
-                 new cluster instead, take it out of --join",
+                 new cluster instead, leave out --join and --existing",
                 silent.join("; ")
             );
         }
@@ -430,9 +433,6 @@ fn understand(
             NotAdmitted::Address(node, address) => JoinError::Address { address, node },
             NotAdmitted::Taken(node) => JoinError::Taken { node },
             NotAdmitted::Token => JoinError::Token { address: at() },
-            NotAdmitted::Unusable(why) if !request.token.is_empty() => refused(format!(
-                "{why}. A node of 0.3.0 refuses every empty node that has a `token`"
-            )),
             NotAdmitted::Unusable(why) => refused(why),
             NotAdmitted::Later(why) => away(&why),
         }),

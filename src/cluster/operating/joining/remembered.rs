@@ -23,6 +23,7 @@ const SEEDS: &str = "seeds";
 const ADDRESSES: &str = "addresses";
 const PHASE: &str = "phase";
 const REFILLS: &str = "refills";
+const OUTDATED: &str = "outdated";
 const USERS: &str = "users";
 const STORED_SETTINGS: &str = "stored-settings";
 
@@ -148,7 +149,7 @@ pub(crate) enum Phase {
     New,
     /// An earlier cluster has claimed it (`claims.rs`), when it had keys.
     Claimed,
-    /// The same, when it had none.
+    /// The same, when it had none. Or its directory is from before the cluster has grown (`start/volumes.rs`).
     Abandoned,
 }
 
@@ -168,6 +169,15 @@ pub(crate) fn last_refills(store: &Store, cluster_id: u128) -> io::Result<Refill
 
 pub(crate) fn keep_refills(store: &Store, cluster_id: u128, refills: &Refills) -> io::Result<()> {
     write(store, REFILLS, &(cluster_id, refills))
+}
+
+/// The cluster whose nodes have found this directory outdated. As above, `quorate recover` makes it usable again.
+pub(crate) fn last_outdated(store: &Store) -> io::Result<Option<u128>> {
+    Ok(read(store, OUTDATED)?.unwrap_or_default())
+}
+
+pub(crate) fn keep_outdated(store: &Store, cluster_id: Option<u128>) -> io::Result<()> {
+    write(store, OUTDATED, &cluster_id)
 }
 
 /// The seeds that the node had when its cluster last admitted it.

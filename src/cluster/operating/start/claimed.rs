@@ -1,6 +1,6 @@
 //! Ends a node that has created a cluster in the place of its earlier one, when that one claims it (`joining/claims.rs`). Clients must not
-//! find two databases at one cluster's addresses. That takes a node whose config names no other, and which has started while all others were
-//! down: nothing tells it from a new machine.
+//! find two databases at one cluster's addresses. That takes a node whose config names no other, and which has lost both its disk and its
+//! `--existing` while all others were down: nothing tells it from a new machine.
 //!
 //! If the node has no keys, its next start sets the files aside, and it is refilled. Keys were acknowledged to clients, so only an operator
 //! may give them up.
@@ -42,7 +42,7 @@ pub(super) async fn admit_others(
         inner.config.clone(),
         node.cluster_id(),
         inner.router.clone(),
-        inner.links.affiliation(),
+        inner.links.clone(),
         sender,
     );
     inner.links.admit_newcomers(answers);

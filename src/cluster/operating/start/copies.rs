@@ -1,7 +1,7 @@
 //! Ends a process that runs beside another one of the same node, as on a copy of its data directory (`raft/links/copies.rs`).
 //!
-//! The copy lacks what the original has acknowledged since. A service manager would restart it until the original is down for a moment, and
-//! it would then take that one's place. So its directory is marked, and no node starts on it again.
+//! A service manager would restart the copy until the original is down for a moment, and it would then take that one's place. So its
+//! directory is marked, and no node starts on it again.
 
 use std::time::Duration;
 
@@ -49,14 +49,19 @@ pub(super) async fn check_old_address(
 }
 
 pub(super) async fn end_if_second(links: Links, store: Store, fatal: watch::Sender<Option<String>>) {
+    fatal.send_replace(Some(until_second(&links, &store).await));
+}
+
+/// Waits until it is certain that another process runs as this node. Returns the error for the operator.
+pub(super) async fn until_second(links: &Links, store: &Store) -> String {
     links.other_process().await;
     // One that has had links may be the original, which a copy has displaced while it was paused or cut off.
     if !links.was_linked() {
-        mark(&store).await;
+        mark(store).await;
     }
     let why = "another process already runs as this node, so one of the two data directories is a copy. Never start a node twice. To add \
                a node, start one with an empty directory: `quorate init node`";
-    fatal.send_replace(Some(why.into()));
+    why.into()
 }
 
 async fn mark(store: &Store) {

@@ -1,5 +1,6 @@
-//! Repairs a node whose data directory is damaged. If healthy peers have a quorum of each of its groups, it sets its files aside, and goes
-//! on as a node whose disk was emptied (`join.rs`). Otherwise it changes nothing, since it may have the last copy of some keys.
+//! Repairs a node whose data directory is damaged or outdated (`volumes.rs`). If healthy peers have a quorum of each of its groups, it sets
+//! its files aside, and goes on as a node whose disk was emptied (`join.rs`). Otherwise it changes nothing, since it may have the last copy
+//! of some keys.
 //!
 //! Damage is what no crash could have caused: missing or corrupt frames before the last one, a journal that ends before its watermark, a
 //! voter without a watermark, and a snapshot with a wrong checksum.
@@ -9,11 +10,13 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt;
 use tokio::time::timeout;
 
-use super::announcing::Announcing;
+use super::announcing::{Announcing, Answer};
 use super::opened::check_records;
-use super::{Env, StartError, first_map};
+use super::{Env, StartError, copies, first_map};
+use crate::operating::joining::remembered::{keep_outdated, last_outdated};
 use crate::operating::upkeep::bootstrap;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
@@ -43,57 +46,100 @@ fn intact_store(disk: &Arc<dyn Disk>) -> Option<(Store, Identity)> {
 }
 
 /// The map may have changed since the node has kept it. Without a leader to ask, the kept one has to do.
-async fn newest_map(announcing: &Announcing, kept: ClusterMap) -> Result<ClusterMap, StartError> {
+async fn newest_map(answer: &Answer, kept: &ClusterMap) -> Result<ClusterMap, StartError> {
     if kept.nodes.len() == 1 {
-        return Ok(kept);
+        return Ok(kept.clone());
     }
-    let answer = timeout(MEET, announcing.begin(&kept)).await;
-    answer.unwrap_or(Ok(kept)).map_err(StartError::Raft)
+    let answer = timeout(MEET, answer.clone()).await;
+    answer
+        .unwrap_or_else(|_| Ok(kept.clone()))
+        .map_err(StartError::Raft)
 }
 
-/// Prepares the data directory for a refill. `links` are started. `why` tells what is damaged.
+/// Prepares the data directory for a refill. `links` are started. `cause` tells what is wrong with it.
 pub(super) async fn repair(
-    why: &str,
+    cause: &StartError,
     env: &Env,
     config: &Config,
     me: NodeId,
     links: &Links,
 ) -> Result<(), StartError> {
-    let failed = |e: io::Error| StartError::Storage(format!("{why}. The files cannot be set aside: {e}"));
+    let failed = |e: io::Error| StartError::Storage(format!("{cause}. The files cannot be set aside: {e}"));
+    let refused = |advice: String| match cause {
+        StartError::Damaged(why) => StartError::Damaged(format!("{why}. {advice}")),
+        _ => StartError::Raft(format!("{cause}. {advice}")),
+    };
+    let is_outdated = matches!(cause, StartError::Outdated);
     let open_disk = Arc::clone(&env.open_disk);
     let opened = blocking(move || open_disk().map(|disk| (intact_store(&disk), disk)));
     let (intact, disk) = opened.await.map_err(failed)?;
-    let map = match &intact {
-        Some((store, identity)) => {
-            links.fix_layout(&identity.layout);
-            links.introduce(identity.cluster_id, ClusterData::Elsewhere);
-            let announcing =
-                Announcing::new(Arc::clone(&env.network), links, config, store, identity).await?;
-            newest_map(&announcing, first_map(store, config, me).await?).await?
+    let found = if let Some((store, identity)) = &intact {
+        links.fix_layout(&identity.layout);
+        links.introduce(identity.cluster_id, ClusterData::Elsewhere);
+        let announcing = Announcing::new(Arc::clone(&env.network), links, config, store, identity).await?;
+        let kept = first_map(store, config, me).await?;
+        let answer = announcing.begin(&kept);
+        if is_outdated {
+            // A copy of a running node is outdated, too. The refusals of its announcements tell that, so they must not pause.
+            quorate_host::spawn(answer.clone().map(drop));
+            tokio::select! {
+                biased;
+                why = copies::until_second(links, store) => return Err(StartError::Raft(why)),
+                found = await_healthy_peers(&answer, &kept, config, me, links) => found?,
+            }
+        } else {
+            find_healthy_peers(&newest_map(&answer, &kept).await?, config, me, links).await
         }
-        None => bootstrap::first_map(config, Rules::FIRST),
+    } else {
+        find_healthy_peers(&bootstrap::first_map(config, Rules::FIRST), config, me, links).await
     };
-    find_healthy_peers(&map, config, me, links)
-        .await
-        .map_err(|advice| StartError::Damaged(format!("{why}. {advice}")))?;
+    found.map_err(refused)?;
     let place = disk.place();
     let moved = blocking(move || {
-        // In this order, so that a node which ends in between finds damage again, and never takes what is left for complete.
-        let mut names = vec!["snapshots", "journal", "watermark"];
-        match intact {
-            Some((store, mut identity)) => {
-                identity.refilling = true;
-                identity.save(&store)?;
-            }
-            None => drop(names.splice(..0, [COPIES, "store"])),
-        }
-        disk.set_aside(&names)
+        // In this order, so that a node which ends in between finds damage or its mark again, and never takes what is left for complete.
+        let Some((store, mut identity)) = intact else {
+            return disk.set_aside(&[COPIES, "store", "snapshots", "journal", "watermark"]);
+        };
+        identity.refilling = true;
+        identity.save(&store)?;
+        disk.set_aside(&["snapshots", "journal", "watermark"])?;
+        last_outdated(&store)?.map_or(Ok(()), |_| keep_outdated(&store, None))
     });
     moved.await.map_err(failed)?;
+    let check = if is_outdated {
+        "Afterwards"
+    } else {
+        "Check the disk, and then"
+    };
     tracing::error!(
-        "damaged data: {why}. Healthy peers have the data, so the node is refilled from them. Check the disk, and then delete {place}/{ASIDE}"
+        "{cause}. Healthy peers have the data, so the node is refilled from them. {check} delete {place}/{ASIDE}"
     );
     Ok(())
+}
+
+/// As [`find_healthy_peers`], but waits for peers that are down. Old volumes are restored during outages, and need no look at the disk.
+async fn await_healthy_peers(
+    answer: &Answer,
+    kept: &ClusterMap,
+    config: &Config,
+    me: NodeId,
+    links: &Links,
+) -> Result<Result<(), String>, StartError> {
+    let mut told = None;
+    loop {
+        let map = newest_map(answer, kept).await?;
+        // If the groups are too small by the kept map, they may have grown since.
+        let may_learn_more = kept.nodes.len() > 1 && answer.peek().is_none();
+        match find_healthy_peers(&map, config, me, links).await {
+            Err(advice) if may_learn_more || lacks_quorum(&map, me, |_| true).is_none() => {
+                if told.as_ref() != Some(&advice) {
+                    tracing::warn!("{}. {advice}", StartError::Outdated);
+                    told = Some(advice);
+                }
+            }
+            found => return Ok(found),
+        }
+    }
 }
 
 /// Waits until the peers that have their data are a quorum of each group here. The error tells an operator what to do.
@@ -106,7 +152,8 @@ async fn find_healthy_peers(
     if let Some(group) = lacks_quorum(map, me, |_| true) {
         return Err(format!(
             "As far as this node knows, {group} has too few other replicas to refill it. Keep the directory. If the cluster has got more \
-             replicas since, start this node with an empty one while the others run. Otherwise restore a backup into a new cluster"
+             replicas since, start this node with an empty one while the others run. If one other node has a replica, see \
+             `quorate recover --help`. Otherwise restore a backup into a new cluster"
         ));
     }
     // The map in another cluster's data directory leads to that cluster, so the config file has precedence.
@@ -123,7 +170,7 @@ async fn find_healthy_peers(
     lacking(&hellos.borrow()).map_or(Ok(()), |group| {
         Err(format!(
             "The node refills itself once its groups have a quorum of healthy peers, but {group} on the nodes {:?} has none. Start those \
-             nodes, and then this one. If their data is lost too, keep this directory, and see `quorate recover --help`",
+             nodes, and this one if it has ended. If their data is lost too, keep this directory, and see `quorate recover --help`",
             map.groups[&group]
         ))
     })

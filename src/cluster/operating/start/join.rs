@@ -5,18 +5,19 @@
 //!  the disk has an identity ─────────────────────────────▶ member
 //!  empty disk, a peer has a cluster id ─▶ adopt it ─┬─ the cluster has data: refilling: learns the terms (`term.rs`) ─ caught up ─▶ member
 //!                                                   └─ the cluster is new ─▶ member
-//!  empty disk, lowest node id, the other nodes are empty, no claim ─▶ create one ─▶ member
+//!  empty disk, lowest node id, all other nodes are empty, no claim ─▶ create one ─▶ member
 //! ```
 //!
 //! An empty node links only with the cluster that its config describes (`raft/links/affiliation.rs`), so it adopts no foreign id.
 //!
-//! Any one node may be all that is left of a cluster (`salvage.rs`), and silence proves nothing. So a cluster with a `token` is created only
-//! when all nodes of its config have said that they are empty. Configs without one may still begin with a majority, as in earlier releases,
-//! but only if the other machines answer that no node runs there. Nodes that have joined later are not in the config. They keep calling the
-//! creator (`joining/claims.rs`), so it first listens for them.
+//! Any one node may be all that is left of a cluster (`salvage.rs`), whether it is silent or stopped. So a cluster is created only when all
+//! nodes of its config have said that they are empty. Nodes that have joined later are not in the config. They keep calling the creator
+//! (`joining/claims.rs`), so it first listens for them.
 //!
-//! Nodes that start when the others have formed the cluster are refilled, because nobody can tell them from nodes that have lost their
-//! data. A group needs a majority without them. So a cluster begins only when each group has one.
+//! A node whose config names no other has nobody to ask, and can't tell its first start from a lost disk. So what permits it to create a
+//! cluster must end before that cluster grows: it admits no node, and doesn't run beside one, unless it was started with `--existing`.
+//!
+//! Not here: if all founders lose their disks while all joined nodes are down, only `--existing` tells them that they had a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,6 +38,7 @@ use crate::rpc::router::Router;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_host::{Network, random_u64};
+use quorate_machine::map::ClusterMap;
 use quorate_machine::{Read, Seen};
 use quorate_raft::{Group, Groups, Links, PeerHello};
 use quorate_storage::{Identity, Store};
@@ -50,7 +52,7 @@ fn has_data(peers: &BTreeMap<NodeId, PeerHello>, nodes: usize) -> Option<bool> {
     ((peers.len() + 1) * 2 > nodes).then_some(false)
 }
 
-/// How long after its start a node waits for all others before it creates a cluster without some of them. One that is up is linked by then.
+/// How long after its start a node waits for links with the joined nodes that have called it. One that is up is linked by then.
 const MEET: Duration = Duration::from_secs(2);
 
 /// How long a claim keeps an empty node from creating a cluster. Nodes of 0.3.0 call again only after 3 s if a call is unanswered.
@@ -67,29 +69,25 @@ pub fn listening_time(config: &Config) -> Duration {
     }
 }
 
-/// Whether this node and its empty peers are all nodes. Without a token, a majority of them and of each group's replicas will do, if the
-/// others are `absent`.
-fn can_begin(
-    config: &Config,
-    me: NodeId,
-    peers: &BTreeMap<NodeId, PeerHello>,
-    absent: &BTreeSet<NodeId>,
-) -> bool {
-    let is_here = |node: &&NodeId| **node == me || peers.contains_key(*node);
-    let may_lack = |node| {
-        config.cluster.token.is_empty() && absent.contains(node) || mutant::is(Mutant::SilenceTakenForEmpty)
-    };
-    if !config
+/// Whether this node and its empty peers are all nodes of the config.
+fn can_begin(config: &Config, me: NodeId, peers: &BTreeMap<NodeId, PeerHello>) -> bool {
+    if mutant::is(Mutant::SilenceTakenForEmpty) {
+        return (peers.len() + 1) * 2 > config.nodes.len();
+    }
+    config
         .nodes
         .iter()
-        .all(|node| is_here(&&node.id) || may_lack(&node.id))
-    {
-        return false;
+        .all(|node| node.id == me || peers.contains_key(&node.id))
+}
+
+/// Fails if the node has peers, and would create a second cluster beside them on an empty disk.
+pub(super) fn check_existing(config: &Config, map: &ClusterMap) -> Result<(), StartError> {
+    if config.creates_alone() && map.nodes.len() > 1 && !mutant::is(Mutant::CreatorAdmitsNodes) {
+        let why = "this node began its cluster alone, and others have joined it. Start it with --existing or QUORATE_EXISTING=true from now \
+                   on, so that it creates no second cluster if it loses its disk";
+        return Err(StartError::Raft(why.into()));
     }
-    let placement = config.placement();
-    let mut groups = placement.values();
-    (peers.len() + 1) * 2 > config.nodes.len()
-        && groups.all(|replicas| replicas.iter().filter(is_here).count() * 2 > replicas.len())
+    Ok(())
 }
 
 /// Loads the node's identity, or determines it with the peers and saves it. Waits without a timeout until
@@ -108,7 +106,7 @@ pub(crate) async fn identify(
     if let Some(identity) = known.map_err(|e| StartError::Storage(e.to_string()))?? {
         return Ok(identity);
     }
-    let first = config.nodes.iter().map(|node| node.id).min() == Some(me);
+    let creates = !config.is_existing && config.nodes.iter().map(|node| node.id).min() == Some(me);
     let section = config.node(me).map_err(|e| StartError::Raft(e.to_string()))?;
     let mut barred = Box::pin(barred(network, config, section));
     let mut hellos = links.hellos();
@@ -127,7 +125,6 @@ pub(crate) async fn identify(
             }
         }
         let (late, listens) = (Instant::now() >= limit, Instant::now() < listens_until);
-        let absent = if late { links.absent() } else { BTreeSet::new() };
         let peers = hellos.borrow_and_update().clone();
         let ids: Vec<u128> = peers.values().filter_map(|peer| peer.cluster_id).collect();
         // The peer whose layout this node has taken is linked only at the next try.
@@ -139,10 +136,10 @@ pub(crate) async fn identify(
             if let Some(refilling) = has_data(&peers, config.nodes.len()) {
                 break Identity::new(cluster_id, me, links.layout(), refilling);
             }
-        } else if first
+        } else if creates
             && !listens
             && (late || !callers.has_any())
-            && can_begin(config, me, &peers, &absent)
+            && can_begin(config, me, &peers)
             && !has_met_cluster
         {
             let cluster_id = u128::from(random_u64()) << 64 | u128::from(random_u64());
@@ -153,7 +150,7 @@ pub(crate) async fn identify(
             changed = hellos.changed() => changed.map_err(|_| StartError::Disagreement)?,
             error = &mut barred => return Err(StartError::Raft(error.to_string())),
             () = tokio::time::sleep_until(listens_until), if listens => {}
-            () = tokio::time::sleep(CALL_EVERY), if first => {}
+            () = tokio::time::sleep(CALL_EVERY) => {}
         }
     };
     keep_identity(store, &identity)
@@ -334,23 +331,11 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_begins_when_each_group_has_a_majority_and_no_node_is_silent() {
-        let config = |text| Config::parse(text, "t.toml").expect("valid");
-        let begins = |config: &Config, here: &[NodeId], absent: &[NodeId]| {
-            let here: Vec<_> = here.iter().map(|&node| (node, false)).collect();
-            can_begin(config, 1, &peers(&here), &absent.iter().copied().collect())
-        };
-        let mut three = config(include_str!("../../../../cluster-configs/three-nodes.toml"));
-        assert!(!begins(&three, &[], &[2, 3]));
-        assert!(begins(&three, &[3], &[2]));
-        assert!(
-            !begins(&three, &[3], &[]),
-            "node 2 may be all that is left of a cluster"
-        );
-        three.cluster.token = "t".into();
-        assert!(!begins(&three, &[3], &[2]) && begins(&three, &[2, 3], &[]));
-        let five = config(include_str!("../../../../cluster-configs/five-nodes.toml"));
-        assert!(!begins(&five, &[2, 3], &[4, 5]));
-        assert!(begins(&five, &[2, 3, 5], &[4]));
+    fn a_cluster_begins_only_with_all_nodes_of_its_config() {
+        let text = include_str!("../../../../cluster-configs/three-nodes.toml");
+        let config = Config::parse(text, "t.toml").expect("valid");
+        assert!(!can_begin(&config, 1, &peers(&[(3, false)])));
+        assert!(!can_begin(&config, 1, &peers(&[(3, false), (4, false)])));
+        assert!(can_begin(&config, 1, &peers(&[(2, false), (3, false)])));
     }
 }

@@ -12,12 +12,12 @@ pub(crate) mod join;
 mod late;
 pub(crate) mod next;
 mod opened;
-mod refills;
 mod repair;
 mod replicas;
 pub(crate) mod salvage;
 mod tasks;
 mod term;
+mod volumes;
 
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
@@ -66,6 +66,9 @@ pub enum StartError {
     Storage(String),
     #[error("damaged data: {0}")]
     Damaged(String),
+    /// The next start refills the node.
+    #[error("the data directory is outdated: this node has acknowledged writes that it lacks")]
+    Outdated,
     #[error("data directory {dir}: {source}")]
     Identity { dir: PathBuf, source: IdentityError },
     #[error("data directory: {0}")]
@@ -216,9 +219,11 @@ pub fn start(options: NodeOptions) -> BoxFuture<'static, Result<Node, StartError
 }
 
 /// Starts the links, unless that was done.
-fn start_links(links: &Links, listener: &mut Option<Listener>) {
+fn start_links(links: &Links, listener: &mut Option<Listener>, joining: &OnceLock<Links>) {
     if let Some(listener) = listener.take() {
         links.start(listener);
+        // Can't fail: nothing else sets it.
+        let _ = joining.set(links.clone());
     }
 }
 
@@ -232,7 +237,7 @@ async fn tell_users(store: Option<Store>, reading: oneshot::Sender<Users>) {
     }
 }
 
-/// Opens the data directory. If it is damaged, this starts the links with `listener`, and tries to repair it.
+/// Opens the data directory. If it is damaged or outdated, this starts the links with `listener`, and tries to repair it.
 async fn open_or_repair(
     env: &Env,
     config: &Config,
@@ -240,15 +245,16 @@ async fn open_or_repair(
     links: &Links,
     listener: &mut Option<Listener>,
     reading: oneshot::Sender<Users>,
+    joining: &OnceLock<Links>,
 ) -> Result<Opened, StartError> {
     let opened = Opened::from(env, config, id).await;
     tell_users(opened.as_ref().ok().map(|opened| opened.store.clone()), reading).await;
-    let why = match opened {
-        Err(StartError::Damaged(why)) => why,
+    let cause = match opened {
+        Err(cause @ (StartError::Damaged(_) | StartError::Outdated)) => cause,
         opened => return opened,
     };
-    start_links(links, listener);
-    damage::repair(&why, env, config, id, links).await?;
+    start_links(links, listener, joining);
+    damage::repair(&cause, env, config, id, links).await?;
     Opened::from(env, config, id).await
 }
 
@@ -256,15 +262,10 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let NodeOptions { config, id, env, .. } = options;
     let links = new_links(&config, id, Arc::clone(&env.network));
     let mut listener = Some(options.peers);
-    let Opened {
-        store,
-        known,
-        journal,
-        snapshots,
-        verified,
-        pending,
-        phase,
-    } = open_or_repair(&env, &config, id, &links, &mut listener, options.reading).await?;
+    let (reading, joining) = (options.reading, options.joining);
+    let opened = open_or_repair(&env, &config, id, &links, &mut listener, reading, &joining).await?;
+    let (store, known) = (opened.store, opened.known);
+    let (journal, snapshots) = (opened.journal, opened.snapshots);
     let refilling = known.as_ref().is_some_and(|identity| identity.refilling);
     let mut last = first_map(&store, &config, id).await?;
     let groups = Groups::new(&links, snapshots.clone(), refilling);
@@ -274,14 +275,15 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
             copies::check_old_address(env.network.as_ref(), &config, identity, &last, &store).await?;
         }
         links.fix_layout(&identity.layout);
-        refills::recall(&store, &links, identity).await?;
+        volumes::recall(&store, &links, identity, &journal).await?;
         keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
     let callers = Callers::listen(&links, &last, &config, id);
-    start_links(&links, &mut listener);
-    // Can't fail: nothing else sets it.
-    let _ = options.joining.set(links.clone());
+    start_links(&links, &mut listener, &joining);
+    if let Some(identity) = &known {
+        volumes::ask_peers(&links, &config, &last, identity, &store).await?;
+    }
     let identity = join::identify(&store, &links, &config, id, env.network.as_ref(), &callers).await?;
     let (given, config) = (Arc::clone(&config), as_created(config, &identity));
     if last.epoch == 0 && config != given {
@@ -289,7 +291,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     }
     if known.is_none() {
         links.fix_layout(&identity.layout);
-        refills::recall(&store, &links, &identity).await?;
+        volumes::recall(&store, &links, &identity, &journal).await?;
     }
     if identity.refilling {
         groups.refill();
@@ -301,6 +303,7 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let announcing = Announcing::new(Arc::clone(&env.network), &links, &config, &store, &identity).await?;
     let answer = announcing.begin(&last);
     let map = newest_map(&store, last, identity.refilling, answer.clone()).await?;
+    join::check_existing(&config, &map)?;
     let map = KnownMap::new(map, Arc::new(founding_ring(&config, id)));
     let node_state = NodeState::new(Clocks::new(env.clock), env.look_at_memory, &config, id, &map);
     recall_settings(&store, &node_state).await;
@@ -309,16 +312,16 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     let (fatal_tx, fatal) = watch::channel(None);
     let node = Node::new(config, identity, groups, links, router, node_state, fatal);
     let (replicas, late) = start_groups(&node, &store, &journal, &snapshots, env.uptime).await?;
-    drop(verified);
+    drop(opened.verified);
     explain_fixed_shards(&given, &node);
     watch_disk_and_health(&node, journal);
     next::watch(&node, &store, &replicas, env.check_config);
     tasks::measure_load(&node, env.busy_time);
     tasks::follow_map(&node, &replicas, &store, &fatal_tx, announcing, answer).await;
-    tasks::change_map_after(&node, pending, store.clone());
-    tasks::follow_founders(&node, phase, &store, env.network);
+    tasks::change_map_after(&node, opened.pending, store.clone());
+    tasks::follow_founders(&node, opened.phase, &store, env.network);
     tasks::start_tasks(&node, &replicas, late, store.clone(), fatal_tx.clone());
-    claimed::admit_others(&node, phase, store, fatal_tx).await?;
+    claimed::admit_others(&node, opened.phase, store, fatal_tx).await?;
     Ok(node)
 }
 

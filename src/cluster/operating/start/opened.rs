@@ -8,7 +8,9 @@ use futures::future::join_all;
 use super::StartError;
 use super::env::{Env, tell_here};
 use super::salvage::Pending;
-use crate::operating::joining::remembered::{Phase, last_map, last_phase, last_refills, last_users};
+use crate::operating::joining::remembered::{
+    Phase, last_map, last_outdated, last_phase, last_refills, last_users,
+};
 use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
@@ -23,7 +25,7 @@ fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapsho
     Ok((snapshots, claims))
 }
 
-/// Opens the store, or a new one if the node has abandoned its cluster (`claimed.rs`).
+/// Opens the store, or a new one if the node has abandoned its cluster (`claimed.rs`), or its directory (`volumes.rs`).
 fn open_or_begin_anew(disk: &Arc<dyn Disk>) -> io::Result<Store> {
     let store = Store::open(Arc::clone(disk))?;
     if last_phase(&store)? != Phase::Abandoned {
@@ -33,7 +35,7 @@ fn open_or_begin_anew(disk: &Arc<dyn Disk>) -> io::Result<Store> {
     // The store goes last, so that a node which ends in between does this again.
     disk.set_aside(&["snapshots", "journal", "watermark", COPIES, "store"])?;
     tracing::warn!(
-        "returning to the earlier cluster. The files of the empty one are in {}/{ASIDE}",
+        "returning to the cluster that has called this node. Its files so far are in {}/{ASIDE}",
         disk.place()
     );
     Store::open(Arc::clone(disk))
@@ -42,6 +44,7 @@ fn open_or_begin_anew(disk: &Arc<dyn Disk>) -> io::Result<Store> {
 /// Reads the records without which a node doesn't start.
 pub(super) fn check_records(store: &Store) -> io::Result<()> {
     let read = last_map(store).and_then(|_| last_users(store));
+    let read = read.and_then(|_| last_outdated(store));
     read.and_then(|_| last_refills(store, 0)).map(drop)
 }
 
@@ -122,6 +125,9 @@ impl Opened {
         })?;
         check_records(&store).map_err(storage)?;
         if let Some(identity) = &known {
+            if last_outdated(&store).map_err(storage)? == Some(identity.cluster_id) {
+                return Err(StartError::Outdated);
+            }
             let map = last_map(&store).map_err(storage)?.unwrap_or_default();
             check_watermark(&store, identity, &map).map_err(storage)?;
         }

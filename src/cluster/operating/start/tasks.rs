@@ -13,7 +13,7 @@ use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, claimed, copies, halting, inheriting, join, refills};
+use super::{MAP, claimed, copies, halting, inheriting, join, volumes};
 use crate::node::Node;
 use crate::operating::joining::claims::Claiming;
 use crate::operating::joining::remembered::{Phase, last_users, with_store};
@@ -56,7 +56,12 @@ pub(super) async fn follow_map(
     };
     let (links, nodes) = (inner.links.clone(), inner.config.nodes.len());
     let (router, fatal) = (inner.router.clone(), fatal.clone());
-    quorate_host::spawn(refills::end_if_outdated(links.clone(), fatal.clone()));
+    quorate_host::spawn(volumes::end_if_outdated(
+        links.clone(),
+        store.clone(),
+        node.cluster_id(),
+        fatal.clone(),
+    ));
     quorate_host::spawn(copies::end_if_second(links.clone(), store.clone(), fatal.clone()));
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.

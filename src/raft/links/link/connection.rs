@@ -24,6 +24,7 @@ use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 
 use super::Links;
 use crate::links::framing::{self, Incoming, Outgoing};
+use crate::links::volumes::POSITIONS_SINCE;
 use crate::links::wire::{Call, Frame, Return};
 use quorate_base::bounds::LINK_QUEUE_MAX;
 use quorate_base::limits::{FRAGMENT_BYTES, FRAME_BYTES_MAX};
@@ -123,7 +124,10 @@ impl Links {
     pub(super) async fn serve(&self, peer: NodeId, stream: Stream, mut served: Served) {
         let (read, mut write) = stream.into_split();
         let read = FramedRead::new(read, framing::codec());
-        let writer = self.write_frames(&mut served.frames, &mut write);
+        let tells_position = self
+            .version(peer)
+            .is_some_and(|version| version >= POSITIONS_SINCE);
+        let writer = self.write_frames(&mut served.frames, &mut write, tells_position);
         let reader = self.read_frames(peer, read, served.answers.clone(), &served.pending);
         let ended = tokio::select! { biased; r = writer => r, r = reader => r };
         if let Err(e) = ended {
@@ -135,8 +139,9 @@ impl Links {
         &self,
         frames: &mut mpsc::Receiver<Bytes>,
         write: &mut WriteHalf,
+        tells_position: bool,
     ) -> io::Result<()> {
-        let mut batch = Vec::new();
+        let (mut batch, mut told) = (Vec::new(), None);
         let mut buffer = BytesMut::new();
         let mut outgoing = Outgoing::new(self.inner.options.network.fragment_bytes());
         loop {
@@ -156,6 +161,12 @@ impl Links {
                 && let Ok(more) = frames.try_recv()
             {
                 batch.push(more);
+            }
+            // Read after the messages were taken, so that it includes all that they acknowledge.
+            if let Some(position) = self.inner.volumes.own_position().filter(|_| tells_position)
+                && told.replace(position) != Some(position)
+            {
+                framing::put_position(position, &mut buffer);
             }
             for message in batch.drain(..) {
                 outgoing.put(message, &mut buffer)?;
@@ -186,7 +197,12 @@ impl Links {
             let Some(frame) = heard.map_err(|_| io::ErrorKind::TimedOut)? else {
                 return Ok(());
             };
-            let Some(message) = incoming.take(frame?)? else {
+            let frame = frame?;
+            if let Some(position) = framing::position_in(&frame) {
+                self.inner.volumes.note_position(peer, position);
+                continue;
+            }
+            let Some(message) = incoming.take(frame)? else {
                 // The pieces of a long message come without a pause, and heartbeats need this thread, too.
                 tokio::task::yield_now().await;
                 continue;
