@@ -41,7 +41,6 @@ TARGETS = {
     "Celery": {"push": "lpush", "pop": "brpop", "acknowledgement": "zadd|zrem|hset|hdel|exec", "subscriber": "subscribe"},
 }
 SETUPS = {"packages": ON_PACKAGES, "unmodified": UNMODIFIED, "proxy": [*TARGETS], "redis": [*ON_PACKAGES, *TARGETS]}
-QUEUES = "queue:* celery*"
 # As many jobs as keep the workers busy.
 BACKLOGS = {"RQ": 2, "Celery": 10, "BullMQ": 20, "asynq": 20, "Sidekiq": 20, "Redisson locks": 8, "Redisson queue": 20}
 COLUMNS = ("lost", "stranded", "doubled", "errors", "left held", "held by two")
@@ -249,10 +248,6 @@ def drill(setup: str, names: list[str], installed: Installed, args: argparse.Nam
     apps: list[Writer | Jobs] = []
     with ThreadPoolExecutor(len(names)) as threads, servers() as stack:
         nodes = Redis(stack, args.redis) if setup == "redis" else Quorate(stack, args.binary)
-        if setup == "unmodified" and not args.no_redelivery:
-            client = Client(nodes.primary())
-            client.socket.sendall(f'CONFIG SET redeliver-pops "{QUEUES}"\r\n'.encode())
-            client.reply()
         ports = [Proxy(stack, args.binary, nodes.ports).port] if setup == "proxy" else nodes.sentinels
         addresses = [f"127.0.0.1:{port}" for port in ports]
         for db, name in enumerate(names, 1):
@@ -278,11 +273,9 @@ def main() -> None:
     parser.add_argument("--kills", type=positive, default=20, help="of each application's node (default: %(default)s)")
     parser.add_argument("--setups", nargs="+", choices=list(SETUPS), default=list(SETUPS))
     parser.add_argument("--applications", nargs="+", choices=SETUPS["redis"], default=SETUPS["redis"])
-    parser.add_argument("--no-redelivery", action="store_true", help="leave redeliver-pops off")
     add_cache_option(parser)
     args = parser.parse_args()
-    titles = {"packages": "Quorate, package", "proxy": "Quorate, proxy", "redis": "Redis, Sentinel"}
-    titles["unmodified"] = "Quorate" if args.no_redelivery else "Quorate, `redeliver-pops`"
+    titles = {"packages": "Quorate, package", "unmodified": "Quorate", "proxy": "Quorate, proxy", "redis": "Redis, Sentinel"}
     has_failed = False
     with contextlib.ExitStack() as stack:
         installed = Installed(stack, args.cache)

@@ -3,7 +3,7 @@
     python3 -m benches.clients.overhead target/release/quorate [--cache FOLDER]
 
 All clients use node 1 of three. The workers of a library share one client, and each increments its own key. Those that pop have a connection
-each, and empty one list by BRPOP. Needs Node.js with npm, Go, a JDK with Maven, and redis-benchmark.
+each, and empty one list by RPOP. Needs Node.js with npm, Go, a JDK with Maven, and redis-benchmark.
 """
 
 import argparse
@@ -48,7 +48,7 @@ class Pops:
             client.socket.sendall(f'CONFIG SET {POPS} "{self.pattern}"\r\n'.encode())
             client.reply()
         client.pipeline(["DEL jobs", *["LPUSH jobs" + f" {'j' * 100}" * BATCH] * (batches + 1)])
-        command = ["redis-benchmark", "-p", str(self.port), "-c", str(self.workers), "-n", str(batches * BATCH), "--csv", "BRPOP", "jobs", "1"]
+        command = ["redis-benchmark", "-p", str(self.port), "-c", str(self.workers), "-n", str(batches * BATCH), "--csv", "RPOP", "jobs"]
         [row] = csv.DictReader(subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True).stdout.splitlines())
         if (left := int(client.call("LLEN jobs")[1:])) > BATCH:
             raise RuntimeError(f"{left - BATCH} elements were not popped, or have come back")

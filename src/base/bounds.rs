@@ -100,6 +100,8 @@ bounds! {
     REPLACED_CLUSTERS_MAX = 16, tiny 1..=2, by Test("only_the_latest_replaced_clusters_are_kept");
     /// Chores of one shard that run at once. Those that wait for a shard without a quorum hold up no other shard's.
     CHORES_RUNNING_MAX = 64, tiny 1..=1, by Swarm;
+    /// The last deliveries of popped elements that a node remembers of each other one. Older ones are in the logs.
+    HEARD_DELIVERIES_MAX = 16 << 10, tiny 2..=8, by Test("only_the_last_deliveries_of_each_process_are_kept");
     /// Large values that wait for the thread that frees them. Further ones get threads of their own.
     GARBAGE_QUEUE_MAX = 1024, tiny 1..=4, by Test("values_are_freed_in_the_background_also_if_the_queue_is_full");
 

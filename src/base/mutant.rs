@@ -181,6 +181,14 @@ with_faults_of_transactions! {
     LoansNeverReclaimed "loans-never-reclaimed" "P24" Nodes;
     /// Elements return although their reply was sent.
     LoansNeverConfirmed "loans-never-confirmed" "P24" Nodes;
+    /// A gateway tells no other node of a delivery before it is logged.
+    DeliveriesUntold "deliveries-untold" "P24" Nodes;
+    /// A reply that comes late, or is the record of an earlier copy, is sent although its elements may have returned.
+    LateRepliesUnclaimed "late-replies-unclaimed" "P24" Nodes;
+    /// A proxy's loan is confirmed when the node's socket has taken the reply.
+    ProxyLoansConfirmedUnseen "proxy-loans-confirmed-unseen" "P24" Nodes;
+    /// The next node of a resumable connection confirms none of its earlier loans.
+    ResumedLoansUnconfirmed "resumed-loans-unconfirmed" "P24" Nodes;
 
     // ── Eviction
     /// A held lock is evicted like any other key.

@@ -119,11 +119,12 @@ pub enum Popped {
         key: Bytes,
         element: Bytes,
     },
-    /// The connection was lost. An element that was taken at this moment is lost, too.
+    /// The connection was lost. An element that was taken at this moment returns to its list, unless the node had sent it already.
     Missed,
 }
 
-/// Takes elements of lists, from [`Client::pops`]. An element that is taken at the moment in which this is dropped is lost.
+/// Takes elements of lists, from [`Client::pops`]. If this is dropped while `next` is unfinished, an element that the node has sent
+/// already is lost.
 #[must_use = "it takes elements when `next` is called"]
 pub struct Pops {
     blocking: BlockingConnection,

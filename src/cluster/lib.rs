@@ -90,6 +90,7 @@ pub use rpc::payloads::{
     About, ClientPause, Kind, OpenTransaction, OpenTransactions, Release, ShardLoad, Size, TrafficPoint,
 };
 pub use rpc::{caller, sent, traces};
+pub use serving::blocking::deliveries::{Deliveries, OpenLoan};
 pub use serving::blocking::queued_client::QueuedClient;
 pub use serving::commit::outcomes::Outcomes;
 pub use serving::execute::Answered;

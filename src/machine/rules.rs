@@ -164,6 +164,8 @@ impl Rules {
     pub const RELEASE_0_5: Rules = Rules(7);
     /// [`RequestOption::SharedTime`]. Of the same release as [`Rules::RELEASE_0_5`].
     pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
+    /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries. Of the same release as [`Rules::RELEASE_0_5`].
+    pub const CLAIMED_LOANS: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -275,7 +277,8 @@ fn begins_sick_move(change: &MapChange) -> bool {
 fn since(command: &Command) -> Rules {
     match command {
         Command::Feed { .. } => Rules::FEEDS,
-        Command::Lend(_) | Command::Loan { .. } => Rules::LOANS,
+        Command::Lend(_) => Rules::LOANS,
+        Command::Loan { step, .. } => step.since(),
         Command::Stamp { .. } => Rules::STAMPS,
         Command::Publish { .. } => Rules::ORDERED_MESSAGES,
         Command::Redo(redo) => redo.commands.iter().map(since).fold(Rules::REDO, Rules::max),

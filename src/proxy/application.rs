@@ -20,6 +20,7 @@ const READ_AHEAD_BYTES: usize = 16 << 20;
 /// Time for an application to close its side after the proxy has.
 const LINGER: Duration = Duration::from_secs(1);
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Application {
     socket: Box<dyn Duplex>,
     pub queued: Buffer,
@@ -29,6 +30,8 @@ pub(crate) struct Application {
     served_at: Instant,
     /// It sends no more, but may still read.
     pub has_ended: bool,
+    /// Whether the last replies have lent elements. The next step would confirm them, so it waits until the socket has taken all.
+    pub has_loans: bool,
     is_deaf: bool,
     /// Whether it was kept from sending, so that its silence means nothing.
     is_held_up: bool,
@@ -44,6 +47,7 @@ impl Application {
             heard_at: now,
             served_at: now,
             has_ended: false,
+            has_loans: false,
             is_deaf: false,
             is_held_up: false,
         }
@@ -54,7 +58,7 @@ impl Application {
     }
 
     pub(crate) fn is_behind(&self) -> bool {
-        self.replies.len() >= UNREAD_BYTES
+        self.replies.len() >= UNREAD_BYTES || self.has_loans && !self.replies.is_empty()
     }
 
     /// When to read on although a piece is waiting. Many libraries send a whole pipeline before they read, so they would wait for ever.

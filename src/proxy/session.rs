@@ -86,6 +86,8 @@ pub(crate) struct Session {
     pub is_open: bool,
     /// Whether `sent` has requests for another step.
     pub has_more: bool,
+    /// The last step that has popped elements as loans.
+    lent_in: Option<u64>,
 }
 
 impl Session {
@@ -98,6 +100,7 @@ impl Session {
             cluster: None,
             is_open: false,
             has_more: false,
+            lent_in: None,
         }
     }
 
@@ -130,6 +133,16 @@ impl Session {
         self.is_open = true;
     }
 
+    /// Takes a `LENT`.
+    pub(crate) fn note_loans(&mut self) {
+        self.lent_in = Some(self.number);
+    }
+
+    /// Whether the step that has ended last has loans, which return unless a node gets the next one.
+    pub(crate) fn owes_receipt(&self) -> bool {
+        self.lent_in.is_some_and(|number| number + 1 == self.number)
+    }
+
     /// Takes a `DONE`.
     pub(crate) fn end_step(&mut self, frame: &Frame<'_>) -> Result<(), String> {
         if !self.is_open || frame.consumed > self.sent.len() {
@@ -144,11 +157,13 @@ impl Session {
         Ok(())
     }
 
-    /// Lets the cluster drop the session's replies, if that is possible now.
-    pub(crate) fn quit(&mut self, out: &mut Buffer) {
-        if !self.is_open && self.sent.is_empty() {
+    /// Lets the cluster drop the session's replies, if that is possible now. Returns whether it is.
+    pub(crate) fn quit(&mut self, out: &mut Buffer) -> bool {
+        let is_idle = !self.is_open && self.sent.is_empty();
+        if is_idle {
             self.open_step(b"*1\r\n$4\r\nQUIT\r\n", out);
         }
+        is_idle
     }
 }
 

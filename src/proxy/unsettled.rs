@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::Shared;
 use crate::link::{Link, PAUSE, SILENCE};
-use crate::nodes::Start;
+use crate::nodes::{Nodes, Start};
 use crate::session::{Frame, Session};
 
 /// After this time the cluster may have forgotten a step.
@@ -83,34 +83,47 @@ impl Ticket {
 
     /// Has a node settle the session's open step. It begins at the address that has got the step last.
     pub(crate) async fn abandon(self, session: &mut Session, address: String) {
-        let Shared { nodes, metrics, .. } = &*self.shared;
-        metrics.abandoned.add(1);
-        let mut start = Start::At(address);
-        let settling = async {
-            while !nodes.has_left(session.cluster.as_ref()) {
-                if let Ok(mut link) = nodes.connect(&start, "").await
-                    && session.cluster.as_ref() == Some(&link.cluster)
-                {
-                    session.resume("ABANDON", &mut link.output);
-                    match until_settled(&mut link).await {
-                        Ok(()) => return,
-                        Err(why) => tracing::debug!(
-                            "step {} is not settled at {}: {why}",
-                            session.id(),
-                            link.seat.address()
-                        ),
-                    }
-                    start = Start::After(link.seat.address().into());
+        self.shared.metrics.abandoned.add(1);
+        settle(&self.shared.nodes, session, address).await;
+    }
+}
+
+/// Makes sure that a node gets a step of a closed connection, which confirms the loans of the one before. `link` has taken its `QUIT`.
+pub(crate) async fn give_receipt(nodes: &Nodes, session: &mut Session, link: Option<Link>, address: String) {
+    if let Some(mut link) = link
+        && until_settled(&mut link).await.is_ok()
+    {
+        return;
+    }
+    settle(nodes, session, address).await;
+}
+
+async fn settle(nodes: &Nodes, session: &mut Session, address: String) {
+    let mut start = Start::At(address);
+    let settling = async {
+        while !nodes.has_left(session.cluster.as_ref()) {
+            if let Ok(mut link) = nodes.connect(&start, "").await
+                && session.cluster.as_ref() == Some(&link.cluster)
+            {
+                session.resume("ABANDON", &mut link.output);
+                match until_settled(&mut link).await {
+                    Ok(()) => return,
+                    Err(why) => tracing::debug!(
+                        "step {} is not settled at {}: {why}",
+                        session.id(),
+                        link.seat.address()
+                    ),
                 }
-                sleep(PAUSE).await;
+                start = Start::After(link.seat.address().into());
             }
-        };
-        if timeout(REMEMBERED, settling).await.is_err() {
-            tracing::warn!(
-                "no node has settled the abandoned step {} in {REMEMBERED:?}",
-                session.id()
-            );
+            sleep(PAUSE).await;
         }
+    };
+    if timeout(REMEMBERED, settling).await.is_err() {
+        tracing::warn!(
+            "no node has settled the abandoned step {} in {REMEMBERED:?}",
+            session.id()
+        );
     }
 }
 

@@ -71,7 +71,13 @@ impl Proxy {
     }
 
     pub fn terminate(&self) {
-        let sent = Command::new("kill").arg(self.child.id().to_string()).status();
+        self.signal("TERM");
+    }
+
+    pub fn signal(&self, name: &str) {
+        let sent = Command::new("kill")
+            .args(["-s", name, &self.child.id().to_string()])
+            .status();
         assert!(
             sent.is_ok_and(|status| status.success()),
             "the proxy gets no signal"

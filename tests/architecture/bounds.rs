@@ -38,6 +38,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
          CLIENT_NAME_BYTES_MAX ERROR_KIND_BYTES_MAX DEBUG_DIGEST_KEYS_MAX DRAFT_KEYS_MAX"),
     ("base/protection.rs", "WORDS_MAX BYTES_MAX"),
     ("gateway/session/steps/greeting.rs", "ADDRESS_BYTES_MAX"),
+    ("gateway/session/steps/receipts.rs", "ENTRIES_MAX BYTES_MAX"),
     ("gateway/session/steps/scripts.rs", "NOTED_MAX"),
     ("gateway/session/steps/watched.rs", "KEY_BYTES_MAX"),
     ("cluster/serving/execute/batches/attempt.rs", "VOTE_BYTES_MAX"),

@@ -4,8 +4,10 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::Reply;
-use quorate_machine::commands::{FeedCommand, LOAN_MS, Lend, Loan, LoanStep, parsed};
+use quorate_base::{Reply, RequestId};
+use quorate_machine::commands::{
+    FeedCommand, LOAN_MS, Lend, Loan, LoanStep, STEP_LOAN_MS, parsed, step_loan_id,
+};
 use quorate_machine::rdb::file::{Dialect, FileWriter};
 use quorate_machine::{Command, Effects, Moment, PartStart, Response, Rules};
 use quorate_txn::Scratch;
@@ -53,14 +55,18 @@ fn reply(talk: &mut Talk, command: Command) -> Reply {
 /// Does what the leader does when loans have not been confirmed in time.
 fn reclaim(talk: &mut Talk) {
     talk.now += LOAN_MS;
+    do_chores(talk);
+    assert_eq!(talk.state().chores(talk.now + 2 * STEP_LOAN_MS).count(), 0);
+}
+
+fn do_chores(talk: &mut Talk) {
     let shard = talk.state();
     let chores = shard
         .chores(talk.now)
-        .filter_map(|(_, chore)| shard.commands_for(&chore));
+        .filter_map(|(_, chore)| shard.commands_for(&chore, talk.now));
     for commands in chores.collect::<Vec<_>>() {
         replies(talk, commands);
     }
-    assert_eq!(talk.state().chores(FAR).count(), 0);
 }
 
 /// Checks that `run` pops as the plain command does, and that all is as before once the loan is reclaimed.
@@ -251,4 +257,96 @@ fn a_backup_has_the_elements_of_overdue_loans_and_a_replica_gets_them_later() {
         assert_eq!(in_file(&talk, Dialect::Backup), whole, "{fill}");
         assert_eq!(in_file(&talk, Dialect::Redis), popped, "{fill}");
     }
+}
+
+const STEP: RequestId = RequestId { session: 7, seq: 2 };
+
+fn claim(talk: &mut Talk, id: u64) -> Reply {
+    reply(talk, LoanStep::Claim([id].into()).at(&QUEUE))
+}
+
+/// Pops as a step does, and returns the commands that undo it: for a client that has left, and for one that has given up.
+fn pop_in_step(talk: &mut Talk, is_recorded: bool) -> [Command; 2] {
+    let (id, pop) = (step_loan_id(STEP), parsed("BLPOP q 0"));
+    let popped = reply(
+        talk,
+        if is_recorded {
+            lend(id, "BLPOP q 0")
+        } else {
+            pop.clone()
+        },
+    );
+    let (own, expires) = Lend::open(&popped);
+    let (_, loan) = Loan::of(&pop, own, expires).expect("something was popped");
+    [false, true].map(|is_abandoned| {
+        let loans = vec![loan.clone()];
+        LoanStep::Undo {
+            id,
+            loans,
+            is_abandoned,
+        }
+        .at(&QUEUE)
+    })
+}
+
+#[test]
+fn a_steps_element_returns_once_and_is_then_claimed_in_vain() {
+    for is_recorded in [false, true] {
+        for is_recalled_first in [false, true] {
+            let mut talk = filled();
+            let undos = pop_in_step(&mut talk, is_recorded);
+            if is_recalled_first {
+                talk.now += STEP_LOAN_MS;
+                do_chores(&mut talk);
+            }
+            replies(&mut talk, undos.into());
+            talk.now += STEP_LOAN_MS;
+            do_chores(&mut talk);
+            assert_eq!(talk.run(LOOK), filled().run(LOOK));
+            assert_eq!(claim(&mut talk, step_loan_id(STEP)), Reply::Int(0));
+        }
+    }
+}
+
+#[test]
+fn a_claimed_step_is_undone_only_when_its_client_gives_up() {
+    for is_recorded in [false, true] {
+        let mut talk = filled();
+        let [left, abandoned] = pop_in_step(&mut talk, is_recorded);
+        assert_eq!(claim(&mut talk, step_loan_id(STEP)), Reply::Int(1));
+        assert_eq!(reply(&mut talk, left), Reply::Int(0));
+        assert_eq!(reply(&mut talk, abandoned), Reply::Int(1));
+        assert_eq!(talk.run(LOOK), filled().run(LOOK));
+    }
+}
+
+#[test]
+fn each_loan_has_its_own_time_which_a_claim_renews() {
+    let mut talk = filled();
+    for id in [step_loan_id(STEP), 1, 2] {
+        reply(&mut talk, lend(id, "LPOP q"));
+    }
+    talk.now += LOAN_MS;
+    assert_eq!(claim(&mut talk, 2), Reply::Int(1));
+    for (wait, left) in [
+        (0, &["b"][..]),
+        (LOAN_MS, &["c", "b"][..]),
+        (STEP_LOAN_MS, &["a", "c", "b"][..]),
+    ] {
+        talk.now += wait;
+        do_chores(&mut talk);
+        let left = Reply::Array(left.iter().map(|element| Reply::bulk(*element)).collect());
+        assert_eq!(reply(&mut talk, parsed("LRANGE q 0 -1")), left);
+    }
+}
+
+#[test]
+fn marks_are_dropped_in_the_end() {
+    let (mut talk, plain) = (filled(), filled());
+    reply(&mut talk, lend(1, "LPOP q"));
+    reclaim(&mut talk);
+    assert!(talk.state().keyspace().bytes() > plain.state().keyspace().bytes());
+    talk.now += 600_000;
+    do_chores(&mut talk);
+    assert_eq!(talk.state().chores(FAR).count(), 0);
 }

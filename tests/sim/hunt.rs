@@ -145,6 +145,12 @@ hunts! {
         flapping_nodes_lead: 1, "bad service";
         sick_nodes_keep_replicas: 2, "bad service";
     }
+    OF_RECEIPTS {
+        deliveries_untold: 0, "a popped element comes twice";
+        late_replies_unclaimed: 0, "a popped element comes twice";
+        proxy_loans_confirmed_unseen: 0, "a popped job is lost";
+        resumed_loans_unconfirmed: 0, "a popped element comes twice";
+    }
     OF_REDELIVERY {
         loans_never_reclaimed: 0, "a popped job is lost";
         loans_never_confirmed: 0, "a popped element comes twice";

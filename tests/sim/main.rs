@@ -63,6 +63,7 @@ mod pauses;
 mod pipelines;
 mod process;
 mod profile;
+mod receipts;
 mod redelivery;
 mod resuming;
 mod rounds;

@@ -84,6 +84,8 @@ pub enum Scenario {
     Blocked,
     /// A node crashes while its clients pop jobs (`redelivery.rs`).
     Redelivery,
+    /// Workers, proxies and nodes fail at each point of a blocking pop (`receipts.rs`).
+    Receipts,
     /// Scripts read keys that keep expiring (`expiring.rs`).
     Expiring,
     /// Nodes hear nothing while their own messages arrive (`unanswered.rs`).

@@ -1,4 +1,5 @@
-//! The scenario in which a node crashes while workers at all nodes pop jobs, which are redelivered, and tokens, which are not (P24).
+//! The scenario in which a node crashes while workers at all nodes pop elements. All are redelivered but the tokens, whose pops don't
+//! block and whose key is not in `redeliver-pops` (P24).
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,7 +21,7 @@ const POPS: [&str; 6] = [
     "RPOP jobs 2",
     "LPOP jobs; ZPOPMIN ranked; LPOP tokens; LPOP a; LPOP b",
     "BZPOPMAX ranked 1",
-    "BLPOP tokens 1",
+    "BLPOP signals 1",
 ];
 
 /// For each element, the nodes that have delivered it.
@@ -61,6 +62,7 @@ async fn fill() {
     for (push, prefix) in [
         ("RPUSH jobs", "#job"),
         ("ZADD ranked", "1 #ranked"),
+        ("RPUSH signals", "#signal"),
         ("RPUSH tokens", "#token"),
     ] {
         let elements: Vec<String> = (0..ELEMENTS).map(|n| format!("{prefix}{n}")).collect();
@@ -69,7 +71,7 @@ async fn fill() {
 }
 
 fn check(deliveries: &BTreeMap<String, Vec<usize>>, crashed: usize) {
-    for job in (0..ELEMENTS).flat_map(|n| [format!("#job{n}"), format!("#ranked{n}")]) {
+    for job in (0..ELEMENTS).flat_map(|n| ["job", "ranked", "signal"].map(|kind| format!("#{kind}{n}"))) {
         assert!(deliveries.contains_key(&job), "a popped job is lost: {job}");
     }
     for (element, hosts) in deliveries {
@@ -106,7 +108,12 @@ impl World<'_> {
         self.run_for(Duration::from_secs(15));
         let (history, other) = (self.history.clone(), (crashed + 1) % self.hosts.len());
         self.sim.client("checker", async move {
-            for rest in ["LRANGE jobs 0 -1", "ZRANGE ranked 0 -1", "LRANGE tokens 0 -1"] {
+            for rest in [
+                "LRANGE jobs 0 -1",
+                "ZRANGE ranked 0 -1",
+                "LRANGE signals 0 -1",
+                "LRANGE tokens 0 -1",
+            ] {
                 note(&deliveries, other, &send(other, rest).await);
             }
             check(&deliveries.borrow(), crashed);

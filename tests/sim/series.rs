@@ -197,6 +197,11 @@ series! {
         draw: Profile::draw_redelivery,
         events: ["all jobs delivered"],
     }
+    OF_RECEIPTS: an_interrupted_pop_delivers_its_job_once {
+        seeds: 2,
+        draw: Profile::draw_receipts,
+        events: ["tokens delivered late", "all interrupted pops checked"],
+    }
     /// Runs in which scripts read keys that keep expiring.
     OF_EXPIRING: scripts_are_committed_while_their_keys_keep_expiring {
         seeds: 2,

@@ -229,6 +229,7 @@ impl World<'_> {
             Scenario::Unpublished(publisher) => self.have_a_publisher_crash(publisher),
             Scenario::Expiring => self.count_expiring_keys(),
             Scenario::Redelivery => self.have_a_node_of_workers_crash(),
+            Scenario::Receipts => self.have_pops_interrupted(),
             Scenario::Blocked => self.have_blocked_clients_overtaken(),
             Scenario::Unanswered => self.have_answers_stay_away(),
             Scenario::Leasing(trial) => self.have_leases_tried(trial),

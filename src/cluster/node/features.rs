@@ -14,6 +14,7 @@ use crate::operating::sentinel::HostMasters;
 use crate::operating::services::chores::IsPaused;
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{ClientPause, Kind, Source};
+use crate::serving::blocking::deliveries::{Deliveries, OpenLoan};
 use crate::serving::execute::guests::Guards;
 use crate::serving::memory::nodes_here;
 use crate::serving::pubsub::PubSub;
@@ -153,6 +154,22 @@ impl Node {
     #[must_use]
     pub fn knows_loans(&self) -> bool {
         self.agreed_rules() >= Rules::LOANS
+    }
+
+    /// Whether loans can be claimed, and all nodes confirm those of steps. That holds once an upgrade is final.
+    #[must_use]
+    pub fn knows_claims(&self) -> bool {
+        self.agreed_rules() >= Rules::CLAIMED_LOANS
+    }
+
+    #[must_use]
+    pub fn deliveries(&self) -> &Deliveries {
+        &self.node_state().deliveries
+    }
+
+    /// Notes that a client has got what it has popped from this key, and tells the key's replicas.
+    pub fn note_delivery(&self, loan: &OpenLoan, key: &Bytes) {
+        loan.deliver(key, self.router());
     }
 
     /// As [`PubSub::subscribers`].

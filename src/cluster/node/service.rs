@@ -118,6 +118,11 @@ impl NodeState {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }
             PeerRequest::IsNumberAhead(id) => PeerReply::IsNumberAhead(self.numbering.is_ahead(*id)),
+            PeerRequest::Delivered { process, ids } => {
+                self.deliveries.hear(*process, ids);
+                PeerReply::Set
+            }
+            PeerRequest::Loans(ids) => self.deliveries.answer(ids),
             PeerRequest::SharedSettings => PeerReply::SharedSettings(self.shared_settings.clone()),
             PeerRequest::Capacity => PeerReply::Capacity(self.capacity(router), Rules::newest()),
             PeerRequest::About => PeerReply::About(Box::new(self.about(router))),

@@ -30,6 +30,7 @@ use crate::rpc::payloads::{ClientPause, OpenTransactions, TrafficPoint};
 use crate::rpc::router::Router;
 use crate::serving::blocking::blocked_clients::BlockedClients;
 use crate::serving::blocking::contention::Contention;
+use crate::serving::blocking::deliveries::Deliveries;
 use crate::serving::blocking::disputes::Disputes;
 use crate::serving::commit::drivers::Drivers;
 use crate::serving::execute::guests::Guests;
@@ -78,6 +79,8 @@ pub(crate) struct NodeState {
     pub unread_replies: Arc<AtomicU64>,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
+    /// Loans whose confirmations may not be logged yet.
+    pub deliveries: Deliveries,
     /// Keys on which transactions of several gateways have failed.
     pub contention: Arc<Contention>,
     /// Keys on which transactions take turns.
@@ -173,6 +176,7 @@ impl NodeState {
             lagging: Arc::default(),
             unread_replies: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
+            deliveries: Deliveries::default(),
             contention: Arc::default(),
             disputes: Arc::default(),
             guests: Arc::default(),

@@ -215,6 +215,13 @@ pub enum PeerRequest {
     ImportMark,
     /// Any node: where the logs of its shards ended at `quorate recover`.
     LastEntries,
+    /// Any node: the clients of this process have got the elements of these loans.
+    Delivered {
+        process: u64,
+        ids: Vec<u64>,
+    },
+    /// Any node: what it knows of these loans.
+    Loans(BTreeSet<u64>),
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -375,6 +382,10 @@ pub enum PeerReply {
     Activity(ActivityReply),
     ImportMark(Option<Bytes>),
     LastEntries(LastEntries),
+    Loans {
+        delivered: Vec<u64>,
+        on_their_way: Vec<u64>,
+    },
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -586,6 +597,26 @@ mod tests {
         assert_eq!(
             codec::encode(&PeerRequest::LastEntries).expect("it can be encoded"),
             [63]
+        );
+    }
+
+    #[test]
+    fn messages_about_loans_keep_their_bytes() {
+        let (process, ids) = (7, vec![9]);
+        for (ask, bytes) in [
+            (PeerRequest::Delivered { process, ids }, &[63, 7, 1, 9][..]),
+            (PeerRequest::Loans([9].into()), &[64, 1, 9]),
+        ] {
+            assert_eq!(codec::encode(&ask).expect("it can be encoded"), bytes);
+            assert_eq!(ask.since(), 21);
+        }
+        let reply = PeerReply::Loans {
+            delivered: vec![7],
+            on_their_way: vec![9],
+        };
+        assert_eq!(
+            codec::encode(&reply).expect("it can be encoded"),
+            [56, 1, 7, 1, 9]
         );
     }
 

@@ -1,55 +1,64 @@
-//! Confirms the loans of pops whose replies were sent (`machine/commands/loans.rs`). No client waits for that.
+//! Confirms the loans of pops whose replies have reached their clients (`machine/commands/loans.rs`). No client waits for that.
+//!
+//! The replicas hear of a delivery at once (`cluster/serving/blocking/deliveries.rs`). So its confirmation can wait for others, and all
+//! that a node has for a shard take one request.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use quorate_base::database::shown;
 use quorate_base::{Mutant, mutant};
-use quorate_cluster::{Context, Execution, Node};
-use quorate_machine::commands::{LOAN_MS, LoanStep};
+use quorate_cluster::{Context, Execution, Node, OpenLoan};
+use quorate_machine::Command;
+use quorate_machine::commands::{LoanStep, STEP_LOAN_MS, plain_loan_id};
 
-/// The confirmations of a key are collected for this long. If the node dies, their elements are delivered twice.
-const COLLECT: Duration = Duration::from_millis(20);
-/// They are sent this much later. Celery notes a job in a hash when it has got it, and drops the job if that write fails.
+/// Confirmations are collected for this long. If all nodes that know of them die, their elements are delivered twice.
+const COLLECT: Duration = Duration::from_millis(50);
+/// Time for a client that stores each job before it works on it, and drops the job if that write fails.
 const GRACE: Duration = Duration::from_millis(100);
 /// Pause after a confirmation has failed.
 const AGAIN: Duration = Duration::from_millis(200);
+/// A request takes no further confirmations once it has this size.
+const REQUEST_BYTES: usize = 64 << 10;
 
 /// The loans of a node's clients.
 #[derive(Default)]
 pub(crate) struct Loans {
     /// Begins at a random number, so that other nodes and later processes have other ids.
     next: OnceLock<AtomicU64>,
-    /// The ids to confirm. Each key here has a task that is going to take them.
-    collected: Mutex<BTreeMap<Bytes, BTreeSet<u64>>>,
+    /// The loans to confirm, by key. Unless it is empty, a task is going to take them.
+    collected: Mutex<BTreeMap<Bytes, Vec<OpenLoan>>>,
     tasks: AtomicUsize,
 }
 
-/// A recorded loan whose reply is not sent yet. If this is dropped, the shard's leader reclaims it.
+/// A recorded loan whose reply is not sent yet. If this is dropped, the shard's leader recalls it.
 pub(crate) struct Lent {
     pub loans: Arc<Loans>,
     pub node: Node,
     pub key: Bytes,
-    pub id: u64,
+    pub loan: OpenLoan,
+    /// Whether the client gets [`GRACE`].
+    pub has_grace: bool,
 }
 
 impl fmt::Debug for Lent {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "loan {} of {}", self.id, shown(&self.key))
+        write!(f, "loan {} of {}", self.loan.id(), shown(&self.key))
     }
 }
 
 impl Loans {
     pub(crate) fn next_id(&self) -> u64 {
         let next = self.next.get_or_init(|| quorate_host::random_u64().into());
-        next.fetch_add(1, Ordering::Relaxed)
+        plain_loan_id(next.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Waits until no confirmation is under way.
@@ -58,41 +67,75 @@ impl Loans {
             sleep(COLLECT).await;
         }
     }
+
+    fn spawn(self: Arc<Self>, work: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.fetch_add(1, Ordering::Relaxed);
+        quorate_host::spawn_unless_ending(async move {
+            work.await;
+            self.tasks.fetch_sub(1, Ordering::Relaxed);
+        });
+    }
+
+    async fn log_collected(self: Arc<Self>, node: Node) {
+        sleep(COLLECT).await;
+        // They stay open until they are logged, so a leader that asks hears of them.
+        let (collected, ring) = (std::mem::take(&mut *self.collected.lock()), node.ring());
+        let mut requests: BTreeMap<(u16, usize), Vec<Command>> = BTreeMap::new();
+        let mut bytes: BTreeMap<u16, usize> = BTreeMap::new();
+        for (key, loans) in &collected {
+            let confirm = LoanStep::Confirm(loans.iter().map(OpenLoan::id).collect()).at(key);
+            let shard = ring.shard_of(key);
+            let bytes = bytes.entry(shard).or_default();
+            *bytes += key.len() + confirm.weight();
+            requests
+                .entry((shard, *bytes / REQUEST_BYTES))
+                .or_default()
+                .push(confirm);
+        }
+        join_all(requests.into_values().map(|commands| log(&node, commands))).await;
+    }
+}
+
+async fn log(node: &Node, commands: Vec<Command>) {
+    let until = Instant::now() + Duration::from_millis(STEP_LOAN_MS);
+    let request = || Execution {
+        commands: commands.clone(),
+        ..Execution::default()
+    };
+    while let Err(error) = node.execute(&Context::default(), request()).await {
+        if Instant::now() >= until {
+            tracing::warn!(
+                "popped elements may be delivered twice, since their delivery cannot be confirmed: {error}"
+            );
+            return;
+        }
+        sleep(AGAIN).await;
+    }
 }
 
 impl Lent {
-    /// To be called when the socket has taken the reply.
+    /// To be called when the client's socket has taken the reply.
     pub(crate) fn confirm(self) {
         if mutant::is(Mutant::LoansNeverConfirmed) {
             return;
         }
-        let mut collected = self.loans.collected.lock();
-        let ids = collected.entry(self.key.clone()).or_default();
-        ids.insert(self.id);
-        if ids.len() == 1 {
-            self.loans.tasks.fetch_add(1, Ordering::Relaxed);
-            drop(collected);
-            quorate_host::spawn_unless_ending(self.confirm_with_next_ones());
+        if !self.has_grace {
+            return self.collect();
         }
+        Arc::clone(&self.loans).spawn(async move {
+            sleep(GRACE).await;
+            self.collect();
+        });
     }
 
-    async fn confirm_with_next_ones(self) {
-        let reclaimed = Instant::now() + Duration::from_millis(LOAN_MS);
-        sleep(COLLECT).await;
-        let ids = self.loans.collected.lock().remove(&self.key).unwrap_or_default();
-        sleep(GRACE).await;
-        let confirm = LoanStep::Confirm(ids).at(&self.key);
-        let request = || Execution {
-            commands: vec![confirm.clone()],
-            ..Execution::default()
-        };
-        while let Err(error) = self.node.execute(&Context::default(), request()).await {
-            if Instant::now() >= reclaimed {
-                tracing::warn!(key = %shown(&self.key), "popped elements may be delivered twice, since their delivery cannot be confirmed: {error}");
-                break;
-            }
-            sleep(AGAIN).await;
+    fn collect(self) {
+        self.node.note_delivery(&self.loan, &self.key);
+        let mut collected = self.loans.collected.lock();
+        let has_task = !collected.is_empty();
+        collected.entry(self.key).or_default().push(self.loan);
+        drop(collected);
+        if !has_task {
+            Arc::clone(&self.loans).spawn(self.loans.log_collected(self.node));
         }
-        self.loans.tasks.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -60,8 +60,10 @@ impl Session {
         let mut remember = ToRemember::default();
         remember.add(self.tracker.on(), name, command);
         let mut items = vec![Item::Run(command.clone())];
+        let began = Instant::now();
         let mut replies = Box::pin(self.run_items(&mut items, &remember)).await;
-        replies.pop().unwrap_or(Reply::Nil)
+        self.claim_if_late(command, replies.pop().unwrap_or(Reply::Nil), began)
+            .await
     }
 
     /// Runs it for the last time. A pop whose keys are absent needs only a read, so that idle workers cause no log entries.

@@ -1,16 +1,29 @@
 //! Encodes replies and messages for the client, unless `CLIENT REPLY` suppresses them. A client that reads very much must not hold up
 //! others, so large values aren't copied.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::connections::loans::Lent;
 use crate::connections::output::{Output, VALUE_BYTES_MIN};
 use quorate_base::resp::{Protocol, encode, header};
 use quorate_base::{Millis, Reply};
-use quorate_machine::Command;
+use quorate_machine::commands::Loan;
 
 /// All replies are suppressed (`CLIENT REPLY OFF`).
 const ALWAYS: u8 = u8::MAX;
+
+/// The loans of the step that is open, or has ended last.
+pub(super) struct StepLoans {
+    pub id: u64,
+    pub began: Instant,
+    /// Whether an earlier connection may have sent this step, too.
+    pub is_copy: bool,
+    /// The keys whose ledgers may have them.
+    pub keys: BTreeSet<Bytes>,
+}
 
 pub(super) struct Replies {
     pub out: Output,
@@ -18,8 +31,10 @@ pub(super) struct Replies {
     pub later_loans: Vec<Lent>,
     /// The expiry that the key of the last lent pop had.
     pub popped_expiry: Option<Millis>,
-    /// While an abandoned step runs: the commands that put back what it has popped.
-    pub unwanted: Option<Vec<Command>>,
+    /// While an abandoned step runs: what it has popped from each key.
+    pub unwanted: Option<BTreeMap<Bytes, Vec<Loan>>>,
+    /// Only on a resumable connection.
+    pub step: Option<StepLoans>,
     /// Number of replies to suppress (`CLIENT REPLY`), or [`ALWAYS`].
     muted: u8,
     /// No further requests are run, and the connection ends when the replies are sent.
@@ -33,6 +48,7 @@ impl Replies {
             later_loans: Vec::new(),
             popped_expiry: None,
             unwanted: None,
+            step: None,
             muted: 0,
             closing: false,
         }

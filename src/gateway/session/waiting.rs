@@ -44,6 +44,10 @@ pub(super) struct Waiter {
 }
 
 impl Waiter {
+    pub(super) fn command(&self) -> &Command {
+        &self.blocking.command
+    }
+
     /// Takes the time for which the command has waited elsewhere off its timeout.
     pub(super) fn has_waited(&mut self, ms: u64) {
         let left = self.blocking.waits.timeout_ms.map(|all| all.saturating_sub(ms));

@@ -1,35 +1,29 @@
 //! Puts back the elements of pops whose replies haven't reached their clients.
 //!
 //! ```text
-//!  Lend: pop ─┬─ key in `redeliver-pops`: Record ─▶ ledger ─┬─ the reply was sent ───▶ Confirm
-//!             │                                             ├─ the client is gone ───▶ Return
-//!             │                                             └─ the gateway is silent ▶ Reclaim, by the leader
-//!             └─ other key: only the gateway knows the loan ── the client is gone ───▶ Restore
+//!  Lend: pop ─┬─ recorded ─▶ ledger ─┬─ the client has the reply ─▶ Confirm
+//!             │                      ├─ the reply is late ────────▶ Claim, before it is sent
+//!             │                      ├─ the client is gone ───────▶ Return, or Undo for a step
+//!             │                      └─ nobody confirms ──────────▶ Recall, by the leader
+//!             └─ only the gateway knows the loan ── the client is gone ─▶ Undo, or Restore
 //! ```
 //!
-//! A key's *ledger* is a list of its lent elements, in the order of their pops. It has the key's name in a hidden database
-//! ([`LEDGERS`]), so snapshots, digests and moves of slots treat it like a key. Commands name only the key, whose lock covers the ledger.
-//! Gateways never read a ledger, so a confirmation fails no condition.
-//!
-//! Ledgers are replicated because a loan must outlive its gateway.
+//! `gateway/session/lending.rs` says which loans are recorded. Ledgers (`loans/ledger.rs`) are replicated because a loan must outlive its
+//! gateway.
+
+mod ledger;
 
 use std::collections::BTreeSet;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::SmallVec;
 
+pub use self::ledger::{LOAN_MS, STEP_LOAN_MS, plain_loan_id, step_loan_id};
+pub(crate) use self::ledger::{cancel, due, ledger_of, lent_ids};
 use super::transfer::{Side, Transfer};
-use super::{Command, Done, View, find, parse_plain};
-use crate::values::list::{self, End};
-use crate::values::{Kind, Value, ValueRef, zset};
-use quorate_base::database::{LEDGERS, key_in, name_of, split};
-use quorate_base::{Millis, Mutant, Reply, mutant};
-
-/// The leader reclaims a key's loans when the oldest has this age.
-pub const LOAN_MS: Millis = 4000;
-/// It then takes all of this age, so that those of a dead gateway return together, which keeps their order. Logged commands depend on it.
-const RECLAIMED_MS: Millis = 3000;
+use super::{Command, View, find, parse_plain};
+use crate::Rules;
+use quorate_base::{Millis, Reply};
 
 /// A pop whose elements can be put back. If the key has an expiry, the reply has that too: see [`Lend::open`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -49,14 +43,27 @@ pub struct Loan {
     elements: Vec<(Bytes, f64)>,
 }
 
-/// See the module. Each step replies with a number of elements. The integers are ids of loans.
+/// See the module. Each step but `Claim` replies with a number of elements. The integers are ids of loans.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum LoanStep {
     Record(u64, Loan),
     Confirm(BTreeSet<u64>),
     Return(u64),
+    /// What [`LoanStep::Recall`] was before [`Rules::CLAIMED_LOANS`].
     Reclaim,
     Restore(Loan),
+    /// Returns the loans that were overdue at this time. The leader has chosen it before it asked which ones were delivered.
+    Recall(Millis),
+    /// Lets the time of these loans begin again. Replies how many of them have not returned.
+    Claim(BTreeSet<u64>),
+    /// Puts back what a step of a resumable connection has popped, whether that was recorded or not, unless it has returned already.
+    Undo {
+        id: u64,
+        /// In the order of the pops.
+        loans: Vec<Loan>,
+        /// False if the client may still want the reply, from another node.
+        is_abandoned: bool,
+    },
 }
 
 impl Command {
@@ -211,108 +218,6 @@ impl Loan {
         }
         Ok(())
     }
-
-    /// One entry of a ledger for each element.
-    fn entries(&self, id: u64, now: Millis) -> SmallVec<[Vec<u8>; 1]> {
-        let entry = |(element, score): &(Bytes, f64)| {
-            let mut entry = Vec::with_capacity(HEAD_BYTES + element.len());
-            for word in [id, now, self.expires.unwrap_or(0), score.to_bits()] {
-                entry.put_u64(word);
-            }
-            entry.put_u8(self.side as u8);
-            entry.put_slice(element);
-            entry
-        };
-        self.elements.iter().map(entry).collect()
-    }
-
-    fn of_entry(entry: &Bytes) -> Option<Loan> {
-        let mut head = entry.get(16..HEAD_BYTES)?;
-        Some(Loan {
-            expires: Some(head.get_u64()).filter(|at| *at > 0),
-            elements: vec![(entry.slice(HEAD_BYTES..), head.get_f64())],
-            side: *Side::ALL.get(usize::from(head.get_u8()))?,
-        })
-    }
-}
-
-/// What precedes the element in an entry: the id, the time of the pop, the expiry or 0, the score, and one byte for the side.
-const HEAD_BYTES: usize = 33;
-
-fn id_and_time(entry: &[u8]) -> Option<(u64, Millis)> {
-    let mut head = entry.get(..HEAD_BYTES)?;
-    Some((head.get_u64(), head.get_u64()))
-}
-
-pub(super) fn ledger_of(key: &Bytes) -> Bytes {
-    key_in(LEDGERS | split(key).0, &name_of(key))
-}
-
-/// When the leader has to reclaim loans of this ledger.
-pub(crate) fn due(ledger: ValueRef<'_>) -> Option<Millis> {
-    let (_, time) = id_and_time(&list::get(ledger, 0)?)?;
-    (!mutant::is(Mutant::LoansNeverReclaimed)).then_some(time + LOAN_MS)
-}
-
-/// What a key would hold, and when it would expire, if the loans in its ledger returned that were made up to the time `until`. `None` if none
-/// would. This changes no state, so it is for copies.
-pub(crate) fn with_returned(
-    held: Option<(ValueRef<'_>, Option<Millis>)>,
-    ledger: ValueRef<'_>,
-    until: Millis,
-) -> Option<(Value, Option<Millis>)> {
-    let is_old = |entry: &[u8]| id_and_time(entry).is_some_and(|(_, time)| time <= until);
-    let entries = list::iter(ledger, End::Right).filter(|entry| is_old(entry));
-    let mut returned = None;
-    for loan in entries.filter_map(|entry| Loan::of_entry(&Bytes::copy_from_slice(&entry))) {
-        let kind = match loan.side {
-            Side::Left | Side::Right => Kind::List,
-            Side::Lowest | Side::Highest => Kind::Zset,
-        };
-        let (value, _) = returned.get_or_insert_with(|| match held {
-            Some((value, expires)) => (value.to_value(), expires),
-            None => (Value::empty(kind), loan.expires),
-        });
-        for (element, score) in &loan.elements {
-            match (loan.side, zset::Score::new(*score)) {
-                _ if value.kind() != Some(kind) => {}
-                (Side::Left, _) => list::push(value, End::Left, element),
-                (Side::Right, _) => list::push(value, End::Right, element),
-                (_, Ok(score)) if zset::score(value.view(), element).is_none() => {
-                    zset::insert(value, element, score);
-                }
-                _ => {}
-            }
-        }
-    }
-    returned
-}
-
-/// Ends the loans of a key that is deleted, even if they have left it empty.
-pub(super) fn cancel(view: View<'_, '_>, key: &Bytes) {
-    let ledgers = view.base().database(LEDGERS | split(key).0);
-    if ledgers.is_some_and(|ledgers| ledgers.get(split(key).1).is_some()) {
-        view.unobserved(|view| view.remove(&ledger_of(key)));
-    }
-}
-
-/// Removes the entries that are `chosen` by their id and time, and returns them.
-fn take(view: View<'_, '_>, key: &Bytes, chosen: impl Fn(u64, Millis) -> bool) -> Result<Vec<Bytes>, Reply> {
-    let is_chosen = |entry: &[u8]| id_and_time(entry).is_some_and(|(id, time)| chosen(id, time));
-    let taken = view.unobserved(|view| {
-        view.edit(&ledger_of(key), Kind::List, |ledger| {
-            let Some(newer) = list::iter(ledger.view(), End::Right).position(|entry| is_chosen(&entry))
-            else {
-                return (Vec::new(), false);
-            };
-            let older = list::pop(ledger, End::Left, ledger.len() - newer);
-            let (taken, mut kept): (Vec<_>, Vec<_>) = older.into_iter().partition(|entry| is_chosen(entry));
-            kept.reverse();
-            list::push_all(ledger, End::Left, &kept);
-            (taken, true)
-        })
-    });
-    Ok(taken?.unwrap_or_default())
 }
 
 impl LoanStep {
@@ -325,52 +230,41 @@ impl LoanStep {
         }
     }
 
-    pub(super) fn weight(&self) -> usize {
+    pub(crate) fn since(&self) -> Rules {
         match self {
-            LoanStep::Record(_, loan) | LoanStep::Restore(loan) => {
-                loan.elements.iter().map(|(element, _)| element.len() + 16).sum()
-            }
-            _ => 9 * self.items(),
+            LoanStep::Recall(_) | LoanStep::Claim(_) | LoanStep::Undo { .. } => Rules::CLAIMED_LOANS,
+            _ => Rules::LOANS,
+        }
+    }
+
+    fn elements(&self) -> impl Iterator<Item = &Bytes> {
+        let loans = match self {
+            LoanStep::Record(_, loan) | LoanStep::Restore(loan) => std::slice::from_ref(loan),
+            LoanStep::Undo { loans, .. } => loans,
+            _ => &[],
+        };
+        loans
+            .iter()
+            .flat_map(|loan| &loan.elements)
+            .map(|(element, _)| element)
+    }
+
+    pub(super) fn weight(&self) -> usize {
+        match self.elements().map(|element| element.len() + 16).sum() {
+            0 => 9 * self.items(),
+            bytes => bytes,
         }
     }
 
     pub(super) fn items(&self) -> usize {
         match self {
-            LoanStep::Record(_, loan) | LoanStep::Restore(loan) => loan.elements.len(),
-            LoanStep::Confirm(ids) => ids.len(),
-            LoanStep::Return(_) | LoanStep::Reclaim => 1,
+            LoanStep::Record(..) | LoanStep::Restore(_) | LoanStep::Undo { .. } => self.elements().count(),
+            LoanStep::Confirm(ids) | LoanStep::Claim(ids) => ids.len(),
+            LoanStep::Return(_) | LoanStep::Reclaim | LoanStep::Recall(_) => 1,
         }
     }
 
     pub(super) fn reads_ledger(&self) -> bool {
         !matches!(self, LoanStep::Record(..) | LoanStep::Restore(_))
-    }
-
-    pub(super) fn run(&self, view: View<'_, '_>, key: &Bytes) -> Done {
-        let now = view.now();
-        let entries = match self {
-            LoanStep::Record(id, loan) => {
-                return view.unobserved(|view| {
-                    view.edit_or_new(&ledger_of(key), Kind::List, |ledger| {
-                        list::push_all(ledger, End::Right, &loan.entries(*id, now));
-                        (Reply::count(loan.elements.len()), true)
-                    })
-                });
-            }
-            LoanStep::Restore(loan) => {
-                return loan
-                    .restore(view, key)
-                    .map(|()| Reply::count(loan.elements.len()));
-            }
-            LoanStep::Confirm(ids) => {
-                return Ok(Reply::count(take(view, key, |id, _| ids.contains(&id))?.len()));
-            }
-            LoanStep::Return(returned) => take(view, key, |id, _| id == *returned)?,
-            LoanStep::Reclaim => take(view, key, |_, time| time + RECLAIMED_MS <= now)?,
-        };
-        for loan in entries.iter().rev().filter_map(Loan::of_entry) {
-            loan.restore(view, key)?;
-        }
-        Ok(Reply::count(entries.len()))
     }
 }

@@ -66,7 +66,7 @@ pub use declared::ReplySize;
 pub use expiry::{ExpireWhen, Expiry};
 pub use keys::{CopyCommand, ExpireCommand, TtlKind, choose_random_key, database, no_such_database};
 pub(crate) use loans::with_returned;
-pub use loans::{LOAN_MS, Lend, Loan, LoanStep};
+pub use loans::{LOAN_MS, Lend, Loan, LoanStep, STEP_LOAN_MS, plain_loan_id, step_loan_id};
 pub use memcached::Memcached;
 pub use object::asks_for_access;
 pub use redo::Redo;

@@ -20,7 +20,7 @@ impl Keyspace {
         self.ledgers().flat_map(move |(number, ledgers)| {
             (0..ledgers.len()).filter_map(move |nth| {
                 let ledger = ledgers.nth(nth)?;
-                let at = loans::due(ledger.value()).filter(|at| *at <= until)?;
+                let at = loans::due(ledger.value(), until)?;
                 Some((
                     at,
                     key_in(number - LEDGERS, &Bytes::copy_from_slice(ledger.name())),

@@ -7,10 +7,13 @@
 //! Delayed entries don't appear by time alone, as expired fields disappear. A reader could then see one while a prepared transaction holds
 //! an entry with a smaller id, and would skip that.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
 use super::Shard;
-use crate::commands::{Command, LoanStep, find, parse_plain};
+use crate::Rules;
+use crate::commands::{Command, LoanStep, find, loans, parse_plain};
 use crate::values::stream::{self, DEAD_LETTERS, Stream};
 use quorate_base::Millis;
 use quorate_base::database::{key_in, name_of, split};
@@ -75,12 +78,22 @@ impl Shard {
             .chain(of_streams)
     }
 
+    /// The loans of a key that its chore may return at this time.
+    #[must_use]
+    pub fn overdue_loans(&self, key: &Bytes, now: Millis) -> BTreeSet<u64> {
+        let ledger = self.keyspace.get(&loans::ledger_of(key));
+        ledger.map_or_else(BTreeSet::new, |ledger| loans::lent_ids(ledger.value(), now))
+    }
+
     /// The commands of a strict transaction that does a chore, or a part of it. `None` if nothing is left to do.
     #[must_use]
-    pub fn commands_for(&self, Chore { key, kind }: &Chore) -> Option<Vec<Command>> {
+    pub fn commands_for(&self, Chore { key, kind }: &Chore, now: Millis) -> Option<Vec<Command>> {
         let name = match kind {
             ChoreKind::DelayedEntries => return Some(vec![command("xpromote", std::slice::from_ref(key))?]),
-            ChoreKind::Loans => return Some(vec![LoanStep::Reclaim.at(key)]),
+            ChoreKind::Loans if self.keyspace.rules < Rules::CLAIMED_LOANS => {
+                return Some(vec![LoanStep::Reclaim.at(key)]);
+            }
+            ChoreKind::Loans => return Some(vec![LoanStep::Recall(now).at(key)]),
             ChoreKind::DeadLetters(group) => group,
         };
         let stream = self.stream_at(key, self.time())?;

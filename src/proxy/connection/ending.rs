@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{Connection, Way};
 use crate::requests::{Requests, first_blocking, may_write, mutes};
-use crate::unsettled::Ticket;
+use crate::unsettled::{Ticket, give_receipt};
 
 /// An application has given up if it closes when nothing has moved for so long,
 const GAVE_UP: Duration = Duration::from_millis(50);
@@ -202,6 +202,7 @@ impl Connection {
         if let End::Failed(why) | End::GivenUp(why) = &end {
             self.refuse_requests(why, is_in_doubt);
         }
+        let owes_receipt = self.session.owes_receipt() && matches!(end, End::Closed | End::GivenUp(_));
         let Connection {
             shared,
             application,
@@ -211,16 +212,22 @@ impl Connection {
             mut memory,
             ..
         } = self;
-        // This closes the link in any case.
+        let mut quitting = None;
+        // This closes the link, unless its `END` is needed.
         if let (Way::Linked(mut link), End::Closed) = (way, &end) {
-            session.quit(&mut link.output);
+            let has_quit = session.quit(&mut link.output);
             // An idle socket has room for it.
             poll_fn(|cx| Poll::Ready(link.send(cx))).await;
+            quitting = (has_quit && owes_receipt).then_some(link);
         }
         memory.set(application.bytes() + session.sent.len());
         let settling = async {
-            if let Some((ticket, node)) = ticket.zip(node) {
-                ticket.abandon(&mut session, node).await;
+            match (ticket, node) {
+                (Some(ticket), Some(node)) => ticket.abandon(&mut session, node).await,
+                (None, Some(node)) if owes_receipt => {
+                    give_receipt(&shared.nodes, &mut session, quitting, node).await;
+                }
+                _ => {}
             }
         };
         tokio::join!(settling, application.close(shared.deadline));

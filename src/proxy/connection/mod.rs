@@ -9,6 +9,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -22,6 +23,9 @@ use crate::requests::may_write;
 use crate::session::{Frame, PIECE_BYTES, Session};
 use crate::unsettled::{Ticket, earlier_ones};
 use quorate_host::{BoxFuture, Duplex};
+
+/// If the application sends nothing for so long after a pop, an empty step confirms that it has the elements.
+const RECEIPT: Duration = Duration::from_millis(2);
 
 enum Way {
     Dialling(BoxFuture<'static, Result<Link, String>>),
@@ -205,11 +209,13 @@ impl Connection {
                         return Ok(Err(why));
                     }
                     self.application.reply(frame.data);
+                    self.application.has_loans = self.session.owes_receipt();
                     self.failing = None;
                     if frame.makes_progress() {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }
                 }
+                b"LENT" => self.session.note_loans(),
                 b"PUSH" => self.application.reply(frame.data),
                 b"NODES" => self.shared.nodes.learn(&link.cluster, frame.data),
                 b"END" => {
@@ -297,7 +303,8 @@ impl Connection {
 
     /// Acts on the time limits that have passed, and sets the timer for the next one. Returns whether anything has happened.
     fn check_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
-        let silent_at = self.moved_at + SILENCE;
+        let is_due = self.session.owes_receipt() && !self.session.is_open && !self.application.is_behind();
+        let silent_at = self.moved_at + if is_due { RECEIPT } else { SILENCE };
         if let Way::Linked(link) = &mut self.way
             && silent_at <= now
         {

@@ -318,7 +318,7 @@ fn dead_letters_stay_out_of_a_feed() {
     home.run("XREADGROUP GROUP g ann STREAMS q >; XCLAIM q g bob 0 1");
     let (_, chore) = home.state().chores(home.now).next().expect("a dead letter");
     let response = home.ask(Request::anonymous(Body::Run {
-        commands: home.state().commands_for(&chore).expect("something to do"),
+        commands: home.state().commands_for(&chore, 0).expect("something to do"),
         terms: Terms::default(),
         mode: Mode::Strict,
     }));

@@ -6,17 +6,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use tokio::time::{Instant, sleep};
 
 use crate::rpc::router::Router;
+use crate::serving::blocking::deliveries::{LoanFates, ask_all};
 use crate::serving::execute::Executor;
 use crate::serving::execute::context::Context;
 use quorate_base::bounds::CHORES_RUNNING_MAX;
 use quorate_base::database::shown;
 use quorate_base::{ErrorKind, GroupId, Reply};
-use quorate_machine::{Chore, ChoreKind, Command, Machine};
+use quorate_machine::commands::LoanStep;
+use quorate_machine::{Chore, ChoreKind, Command, Machine, Rules};
 use quorate_raft::Group;
 use quorate_txn::{Execution, Outcome};
 
@@ -93,9 +96,18 @@ impl Chores {
             // As in Redis, the data stays as it is during `CLIENT PAUSE`.
             let is_paused = self.is_paused.get().is_some_and(|is_paused| is_paused());
             for group in self.router.groups().into_iter().filter(|_| !is_paused) {
-                for (chore, commands) in due(&group, &mut busy, &mut wait_ms) {
+                for Due {
+                    chore,
+                    commands,
+                    loans,
+                } in due(&group, &mut busy, &mut wait_ms)
+                {
                     let (chores, id) = (&self, group.id());
-                    running.push(async move { (id, chore, chores.do_chore(commands).await) });
+                    running.push(async move {
+                        let mut all = chores.spare(id, &chore.key, loans).await;
+                        all.extend(commands);
+                        (id, chore, chores.do_chore(all).await)
+                    });
                 }
             }
             tokio::select! {
@@ -107,6 +119,21 @@ impl Chores {
                 busy.end(group, chore, done);
             }
         }
+    }
+
+    /// The commands that keep those of a key's overdue loans from returning that were delivered, or still may be.
+    async fn spare(&self, shard: GroupId, key: &Bytes, loans: BTreeSet<u64>) -> Vec<Command> {
+        let LoanFates {
+            delivered,
+            on_their_way,
+        } = ask_all(&self.router, shard, loans).await;
+        let confirm = (!delivered.is_empty()).then_some(LoanStep::Confirm(delivered));
+        let claim = (!on_their_way.is_empty()).then_some(LoanStep::Claim(on_their_way));
+        confirm
+            .into_iter()
+            .chain(claim)
+            .map(|step| step.at(key))
+            .collect()
     }
 
     async fn do_chore(&self, commands: Vec<Command>) -> Result<bool, String> {
@@ -129,8 +156,15 @@ impl Chores {
     }
 }
 
-/// The chores of a group to start now, with their commands. Lowers `wait_ms` to the time until the next one.
-fn due(group: &Group, busy: &mut Busy, wait_ms: &mut u64) -> Vec<(Chore, Vec<Command>)> {
+struct Due {
+    chore: Chore,
+    commands: Vec<Command>,
+    /// The loans that the commands would return, and that nodes can be asked about.
+    loans: BTreeSet<u64>,
+}
+
+/// The chores of a group to start now. Lowers `wait_ms` to the time until the next one.
+fn due(group: &Group, busy: &mut Busy, wait_ms: &mut u64) -> Vec<Due> {
     if !group.is_leader() {
         return Vec::new();
     }
@@ -150,9 +184,18 @@ fn due(group: &Group, busy: &mut Busy, wait_ms: &mut u64) -> Vec<(Chore, Vec<Com
             }
             if at > now {
                 *wait_ms = (at - now).min(*wait_ms);
-            } else if let Some(commands) = shard.commands_for(&chore) {
+            } else if let Some(commands) = shard.commands_for(&chore, now) {
                 running.insert(chore.clone());
-                due.push((chore, commands));
+                let loans = if chore.kind == ChoreKind::Loans && machine.rules() >= Rules::CLAIMED_LOANS {
+                    shard.overdue_loans(&chore.key, now)
+                } else {
+                    BTreeSet::new()
+                };
+                due.push(Due {
+                    chore,
+                    commands,
+                    loans,
+                });
             }
         }
         due

@@ -2,6 +2,7 @@
 
 pub(crate) mod blocked_clients;
 pub(crate) mod contention;
+pub(crate) mod deliveries;
 pub(crate) mod disputes;
 pub(crate) mod queued_client;
 pub(crate) mod wait_queues;

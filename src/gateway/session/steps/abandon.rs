@@ -10,6 +10,7 @@
 //! The client may ask several nodes, also at the same time. The elements return once, because the request for that takes the next number of
 //! the session, which the client will never use. It leaves the watermark alone, so each node finds the step's record.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use bytes::Bytes;
@@ -21,7 +22,7 @@ use crate::session::requests::Session;
 use quorate_base::{Mutant, RequestId, mutant};
 use quorate_cluster::{Context, Execution, Node};
 use quorate_machine::Command;
-use quorate_machine::commands;
+use quorate_machine::commands::{self, Loan, LoanStep, step_loan_id};
 
 fn undecided() -> Ending {
     Ending::Elsewhere("TRYAGAIN a group doesn't say whether it has executed the step".into())
@@ -34,6 +35,33 @@ fn undecided() -> Ending {
 async fn rule_out(node: &Node, id: RequestId) -> Result<bool, Ending> {
     let skipped = node.groups_out_of_service();
     node.lookup().rule_out(id, &skipped).await.ok_or_else(undecided)
+}
+
+/// The commands that put back what a step has popped from each key.
+fn undoing(node: &Node, step: RequestId, popped: BTreeMap<Bytes, Vec<Loan>>) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (key, loans) in popped {
+        if node.knows_claims() && !mutant::is(Mutant::ReturnUnnumbered) {
+            // The leader or the node of the step may have returned them already.
+            let (id, is_abandoned) = (step_loan_id(step), true);
+            commands.push(
+                LoanStep::Undo {
+                    id,
+                    loans,
+                    is_abandoned,
+                }
+                .at(&key),
+            );
+        } else {
+            commands.extend(
+                loans
+                    .into_iter()
+                    .rev()
+                    .map(|loan| LoanStep::Restore(loan).at(&key)),
+            );
+        }
+    }
+    commands
 }
 
 /// Runs the commands once, under the first number behind the step's that isn't aborted.
@@ -70,17 +98,19 @@ impl Session {
             Err(ending) => return Ok((self, ending)),
         }
         // The step has committed, so this copy only gets its replies.
-        self.replies.unwanted = Some(Vec::new());
+        self.replies.unwanted = Some(BTreeMap::new());
         let (mut session, ending) = self.step(steps).await?;
         session.replies.out.forget();
+        // No reply is sent, so nothing may be confirmed.
+        session.replies.step = None;
         if !matches!(ending, Ending::Done(_)) {
             return Ok((session, ending));
         }
-        let mut commands = session.replies.unwanted.take().unwrap_or_default();
+        let popped = session.replies.unwanted.take().unwrap_or_default();
+        let commands = undoing(&session.node, steps.id, popped);
         if commands.is_empty() || mutant::is(Mutant::AbandonedPopKept) {
             return Ok((session, Ending::End));
         }
-        commands.reverse();
         let returning = put_back(&session.node, steps.recorded_id, steps.id.seq, commands);
         let ending = steps.attend(&session.node, returning).await?.err();
         Ok((session, ending.unwrap_or(Ending::End)))

@@ -19,6 +19,7 @@
 mod abandon;
 mod cut;
 mod greeting;
+mod receipts;
 mod run;
 mod scripts;
 mod state;
@@ -156,6 +157,7 @@ impl Session {
                 Ok(()) => continue,
                 Err(ending) => (self, ending),
             };
+            self.log_receipts(&mut steps, &ending).await;
             if !self.end_step(&mut steps, ending) {
                 self.end_session_after_quit(&mut steps);
                 return self.replies.out.end(&mut steps.stream).await;
@@ -237,6 +239,7 @@ impl Session {
     }
 
     fn take_bytes(&mut self, steps: &mut Steps, bytes: &[u8]) -> Result<(), Ending> {
+        self.take_receipt(steps);
         steps.unconsumed.add(bytes, &self.shared.large);
         // A stranger's login may be followed by one piece of other requests.
         if self.overreaches(steps.unconsumed.bytes() - bytes.len()) {
@@ -254,7 +257,10 @@ impl Session {
                 self.frame_replies(steps, answered);
                 return true;
             }
-            Ending::Done(_) | Ending::End => header("END", self.replies.out.unwritten()),
+            Ending::Done(_) | Ending::End => {
+                self.confirm_when_sent();
+                header("END", self.replies.out.unwritten())
+            }
             Ending::Elsewhere(why) => {
                 self.replies.out.forget();
                 format!("-{}\r\n", why.replace(['\r', '\n'], " "))
@@ -298,13 +304,14 @@ impl Session {
         }
         steps.state.has_failed = self.order.has_failed();
         self.end_round(steps.hang_up.take_read(), None);
+        let lent = self.ask_for_receipt(steps);
         let mut state = Vec::new();
         if steps.state != steps.told {
             (state, steps.told) = (steps.state.encode(), steps.state.clone());
         }
         let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
         let lines = format!(
-            "{}+DONE {consumed} {more} {} {data}\r\n",
+            "{}{lent}+DONE {consumed} {more} {} {data}\r\n",
             self.new_addresses(steps),
             state.len()
         );

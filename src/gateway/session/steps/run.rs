@@ -385,10 +385,10 @@ impl Session {
             Woken::Ended(waited) => Some(waited),
             Woken::HungUp => Some(Waited::Gone),
             Woken::Early if !may_be_copy => (!status::readiness(&node).can_serve).then_some(Waited::Gone),
-            woken => steps
-                .attend(&node, self.try_waiting(&mut waiter, &woken))
-                .await?
-                .map(Waited::Answered),
+            woken => match steps.attend(&node, self.try_waiting(&mut waiter, &woken)).await? {
+                Some(reply) => Some(self.hand_over_step(steps, waiter.command(), reply).await),
+                None => None,
+            },
         };
         let Some(waited) = waited else {
             steps.waiter = Some(waiter);

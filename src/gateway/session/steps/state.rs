@@ -38,6 +38,8 @@ pub(super) struct State {
     pub scripts: Bytes,
     /// See `watched.rs`.
     pub watched: Bytes,
+    /// See `receipts.rs`.
+    pub loans: Bytes,
     pub setters: Vec<Vec<Bytes>>,
 }
 
@@ -72,7 +74,7 @@ impl State {
         numbers.push(self.read_ids.clone());
         let later = [self.has_begun.into(), self.holds_locks.into(), self.blocked_since];
         numbers.extend(later.map(|number| Bytes::from(number.to_string())));
-        numbers.extend([self.scripts.clone(), self.watched.clone()]);
+        numbers.extend([self.scripts.clone(), self.watched.clone(), self.loans.clone()]);
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(&self.setters) {
             header(&mut out, '*', request.len());
@@ -111,6 +113,7 @@ impl State {
             blocked_since: number(10).unwrap_or(0) as Millis,
             scripts: numbers.get(11).cloned().unwrap_or_default(),
             watched: numbers.get(12).cloned().unwrap_or_default(),
+            loans: numbers.get(13).cloned().unwrap_or_default(),
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }

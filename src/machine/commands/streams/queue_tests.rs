@@ -62,7 +62,7 @@ impl Queue {
     fn chores(&self) -> Vec<Vec<Command>> {
         let chores = self.shard().chores(self.now);
         chores
-            .filter_map(|(_, chore)| self.shard().commands_for(&chore))
+            .filter_map(|(_, chore)| self.shard().commands_for(&chore, 0))
             .collect()
     }
 
