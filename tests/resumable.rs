@@ -287,6 +287,30 @@ fn locks_of_a_session(nodes: &Nodes) {
     assert!(client.run("LOCK door me 60000 SESSION").parse::<u64>().is_ok());
     client.lose("INCR behind:door");
     check(&client.fail_over(), "+END :1…");
+    // The node that has taken the lock releases it.
+    let mut client = Connection::open(nodes);
+    client.lose("LOCK gate me 600000 SESSION");
+    check(&client.fail_over(), "+END :…");
+    eventually("the lock is released", TIMEOUT, || {
+        (run(nodes, "EXISTS gate") == "0").then_some(())
+    });
+    let mut client = Connection::open(nodes);
+    check(
+        &client.run("LOCK gate me 600000 SESSION; MULTI; UNLOCK gate me; DISCARD"),
+        "…; OK; QUEUED; OK",
+    );
+    check(&client.fail_over(), "+END ");
+    // A connection that hasn't got a lock, or has unlocked it in a transaction, goes on.
+    let mut client = Connection::open(nodes);
+    check(
+        &client.run("LOCK hatch me 600000 SESSION; LOCK hatch you 1 SESSION; MULTI; UNLOCK hatch me; EXEC"),
+        "…; (nil); OK; QUEUED; [1]",
+    );
+    check(&client.fail_over(), "");
+    check(
+        &client.run(&format!("LOCK hatch me 1 HOLDER {:032x}-1", 1)),
+        "(error) ERR syntax…",
+    );
 }
 
 /// Each step of a blocked command takes a second, apart from the first at a node. So a timeout that began again would need four.
@@ -462,6 +486,11 @@ fn no_write_follows_a_failure(nodes: &Nodes) {
         "1; (error) ERR…; (error) TRYAGAIN…",
     );
     check(&client.run("INCR f"), "2");
+    // This write was queued at the client during the failure, and its step gets to the next node.
+    check(&client.run("SETRANGE f 600000000 x"), "(error) ERR…");
+    assert!(!client.kept.behind().is_empty(), "the node has sent no HOLD");
+    client.kept.step(&pipeline("INCR f"));
+    check(&client.fail_over(), "(error) TRYAGAIN…");
 }
 
 /// The memory that each node's replicas keep for sessions.

@@ -297,6 +297,16 @@ with_faults_of_transactions! {
     ReturnUnnumbered "return-unnumbered" "P29" Nodes;
     /// The copy of a blocking step waits for an element, although an earlier copy may have taken one.
     BlockingCopyWaits "blocking-copy-waits" "P4" Nodes;
+    /// The end of a connection releases its owner's lock, although another connection has taken that since.
+    ReleaseIgnoresHolder "release-ignores-holder" "P29" Nodes;
+    /// A connection goes on after a failover with a lock that its earlier node has taken, and will release.
+    CopyKeepsLock "copy-keeps-lock" "P29" Nodes;
+    /// An `UNLOCK` counts as done when it is queued, so a connection outlives its node with the lock.
+    QueuedUnlockTrusted "queued-unlock-trusted" "P29" Nodes;
+    /// The writes that a client has queued during a step run although the step has failed.
+    QueuedWritesFollowFailure "queued-writes-follow-failure" "P12" Nodes;
+    /// A step commits a part of the client's writes without having told which.
+    PartUnannounced "part-unannounced" "P5" Nodes;
 
     // ── Restores
     /// A replay takes a group whose archive has ended for an idle one.

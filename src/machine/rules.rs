@@ -166,6 +166,9 @@ impl Rules {
     pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
     /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries. Of the same release as [`Rules::RELEASE_0_5`].
     pub const CLAIMED_LOANS: Rules = Rules::RELEASE_0_5;
+    /// A lock with `SESSION` knows its connection ([`Value::SessionLock`](crate::values::Value::SessionLock)). Of the same release as
+    /// [`Rules::RELEASE_0_5`].
+    pub const LOCK_HOLDERS: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
@@ -282,6 +285,7 @@ fn since(command: &Command) -> Rules {
         Command::Stamp { .. } => Rules::STAMPS,
         Command::Publish { .. } => Rules::ORDERED_MESSAGES,
         Command::Redo(redo) => redo.commands.iter().map(since).fold(Rules::REDO, Rules::max),
+        _ if command.names_holder() => Rules::LOCK_HOLDERS,
         _ => command.spec().map_or(Rules::FIRST, |spec| spec.since),
     }
 }

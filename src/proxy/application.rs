@@ -13,6 +13,8 @@ use quorate_host::Duplex;
 
 /// With so many unread replies, the node isn't read. It then applies its own limits, for example to a slow subscriber.
 const UNREAD_BYTES: usize = 256 << 10;
+/// No more replies are held back behind a failure. The refusals go on.
+const HELD_BYTES: usize = 1 << 20;
 /// After this time without progress, more than one piece of requests is read.
 const STALL: Duration = Duration::from_millis(50);
 /// The end of the stream comes behind all requests. This much is read to find it while a node keeps the application waiting.
@@ -25,6 +27,8 @@ pub(crate) struct Application {
     socket: Box<dyn Duplex>,
     pub queued: Buffer,
     replies: Buffer,
+    /// Later replies, of which the first is an error that waits until all requests behind it are refused.
+    held: Vec<u8>,
     /// When its last bytes have come, and when it has last taken some.
     pub heard_at: Instant,
     served_at: Instant,
@@ -44,6 +48,7 @@ impl Application {
             socket,
             queued: Buffer::default(),
             replies: Buffer::default(),
+            held: Vec::new(),
             heard_at: now,
             served_at: now,
             has_ended: false,
@@ -54,7 +59,7 @@ impl Application {
     }
 
     pub(crate) fn bytes(&self) -> usize {
-        self.queued.len() + self.replies.len()
+        self.queued.len() + self.replies.len() + self.held.len()
     }
 
     pub(crate) fn is_behind(&self) -> bool {
@@ -90,9 +95,28 @@ impl Application {
         true
     }
 
+    /// Gives it these bytes, after those that were held back.
     pub(crate) fn reply(&mut self, bytes: &[u8]) {
+        let held = std::mem::take(&mut self.held);
         if !self.is_deaf {
+            self.replies.add(&held);
             self.replies.add(bytes);
+        }
+    }
+
+    pub(crate) fn hold(&mut self, bytes: &[u8]) {
+        if self.held.len() + bytes.len() > HELD_BYTES {
+            return self.reply(bytes);
+        }
+        self.held.extend_from_slice(bytes);
+    }
+
+    /// A message keeps its place among the replies, since it may outdate one.
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
+        if self.held.is_empty() {
+            self.reply(bytes);
+        } else {
+            self.hold(bytes);
         }
     }
 
@@ -113,6 +137,7 @@ impl Application {
     /// Sends the last replies, for as long as the application takes some in each `patience`, and drops further requests. Closing with
     /// unread ones would reset the connection, and that can destroy replies.
     pub(crate) async fn close(mut self, patience: Duration) {
+        self.reply(b"");
         let mut until = Instant::now() + patience;
         while !self.replies.is_empty() {
             match tokio::time::timeout_at(until, poll_fn(|cx| self.poll_closing(cx))).await {

@@ -9,6 +9,7 @@ use tokio::io::AsyncWrite;
 
 use crate::buffer::Buffer;
 use crate::nodes::Seat;
+use crate::session::Outlook;
 use quorate_host::Stream;
 
 /// A node sends something every second while a step is open.
@@ -23,6 +24,7 @@ pub(crate) struct Link {
     pub cluster: String,
     pub input: Buffer,
     pub output: Buffer,
+    pub outlook: Outlook,
 }
 
 impl Link {
@@ -33,6 +35,7 @@ impl Link {
             cluster,
             input: Buffer::default(),
             output: Buffer::default(),
+            outlook: Outlook::default(),
         }
     }
 

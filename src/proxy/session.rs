@@ -12,9 +12,9 @@ const LINE_BYTES: usize = 64 << 10;
 
 pub(crate) struct Frame<'a> {
     pub kind: &'a [u8],
-    consumed: usize,
-    more: bool,
-    state: &'a [u8],
+    pub consumed: usize,
+    pub more: bool,
+    pub state: &'a [u8],
     pub data: &'a [u8],
     /// Its size with the first line.
     pub bytes: usize,
@@ -88,6 +88,19 @@ pub(crate) struct Session {
     pub has_more: bool,
     /// The last step that has popped elements as loans.
     lent_in: Option<u64>,
+    /// So many bytes at the front of `sent` have their replies, as far as they are whole requests. They are an open transaction.
+    answered: usize,
+    /// The bytes of `sent` that the step takes, if a node has told that it leaves writes behind.
+    taken: Option<usize>,
+}
+
+/// What a node has said about the next step. It counts from the next `DONE` on the same link.
+#[derive(Default)]
+pub(crate) struct Outlook {
+    /// `TAKES`.
+    pub taken: Option<usize>,
+    /// `HOLD`.
+    pub failed_state: Option<Vec<u8>>,
 }
 
 impl Session {
@@ -101,6 +114,8 @@ impl Session {
             is_open: false,
             has_more: false,
             lent_in: None,
+            answered: 0,
+            taken: None,
         }
     }
 
@@ -111,7 +126,19 @@ impl Session {
 
     /// Whether a node may commit, or may have committed, a write whose reply hasn't come.
     pub(crate) fn is_in_doubt(&self) -> bool {
-        self.is_open && Requests::of(&[&self.sent]).any(|request| writes(&request))
+        self.is_open && Requests::of(&[self.step()]).any(|request| writes(&request))
+    }
+
+    /// The bytes whose writes have the outcome of the step's id. No write behind them has run.
+    pub(crate) fn step(&self) -> &[u8] {
+        self.taken
+            .and_then(|bytes| self.sent.get(..bytes))
+            .unwrap_or(&self.sent)
+    }
+
+    /// How many requests at the front of `sent` have their replies.
+    pub(crate) fn answered(&self) -> usize {
+        Requests::of(&[&self.sent[..self.answered]]).count()
     }
 
     /// The messages for a new link. `last` is `STEP` or `ABANDON`.
@@ -144,7 +171,7 @@ impl Session {
     }
 
     /// Takes a `DONE`.
-    pub(crate) fn end_step(&mut self, frame: &Frame<'_>) -> Result<(), String> {
+    pub(crate) fn end_step(&mut self, frame: &Frame<'_>, taken: Option<usize>) -> Result<(), String> {
         if !self.is_open || frame.consumed > self.sent.len() {
             return Err("the node has ended a step that it wasn't given".into());
         }
@@ -154,7 +181,20 @@ impl Session {
             self.state = frame.state.to_vec();
         }
         (self.is_open, self.has_more) = (false, frame.more);
+        // A step that leaves a transaction open takes all requests.
+        self.answered = if frame.more {
+            self.answered.saturating_sub(frame.consumed)
+        } else {
+            self.sent.len()
+        };
+        self.taken = taken;
         Ok(())
+    }
+
+    /// Makes the next step refuse its writes, at any node. `state` is that of `HOLD`.
+    pub(crate) fn stay_behind_failure(&mut self, state: Vec<u8>, out: &mut Buffer) {
+        self.state = state;
+        message(out, &[b"BEHIND", b""]);
     }
 
     /// Lets the cluster drop the session's replies, if that is possible now. Returns whether it is.
@@ -190,6 +230,6 @@ mod tests {
         ] {
             assert!(Frame::first(wrong).is_err());
         }
-        assert!(Session::new().end_step(&whole).is_err());
+        assert!(Session::new().end_step(&whole, None).is_err());
     }
 }

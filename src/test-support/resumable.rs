@@ -69,6 +69,10 @@ pub struct Resumable {
     state: Vec<u8>,
     sent: Vec<u8>,
     received: Vec<u8>,
+    /// What the last `TAKES` and `HOLD` have said, until the next `DONE`.
+    outlook: (Option<usize>, Option<Vec<u8>>),
+    taken: Option<usize>,
+    failed_state: Option<Vec<u8>>,
 }
 
 impl Resumable {
@@ -110,6 +114,12 @@ impl Resumable {
     }
 
     pub fn accept(&mut self, frame: &Frame) {
+        match &frame.kind[..] {
+            "+TAKES" => return self.outlook.0 = Some(frame.consumed),
+            "+HOLD" => return self.outlook.1 = Some(frame.state.clone()),
+            "+DONE" => (self.taken, self.failed_state) = std::mem::take(&mut self.outlook),
+            _ => {}
+        }
         self.steps_done += u64::from(frame.is_done());
         self.sent.drain(..frame.consumed);
         if !frame.state.is_empty() {
@@ -120,13 +130,37 @@ impl Resumable {
         }
     }
 
+    /// Forgets what a link has said about a step that it hasn't ended.
+    pub fn leave_link(&mut self) {
+        self.outlook = (None, None);
+    }
+
+    /// For requests that were written before the last `DONE`: the message that has to precede their step, if any.
+    pub fn behind(&mut self) -> Vec<u8> {
+        let Some(state) = self.failed_state.take() else {
+            return Vec::new();
+        };
+        self.state = state;
+        message(&[b"BEHIND", b""])
+    }
+
+    /// The argument for `TXN STATUS`, and the requests whose outcome that tells.
+    pub fn in_doubt(&self) -> (String, &[u8]) {
+        let id = format!("{:032x}-{}", self.session, self.steps_done + 1);
+        (id, &self.sent[..self.taken.unwrap_or(self.sent.len())])
+    }
+
     /// Removes what the library has got, and renders it as in `OK; 1; [a, (nil)]`.
     pub fn replies(&mut self) -> String {
-        let received = std::mem::take(&mut self.received);
-        let (mut rest, mut all) = (&received[..], Vec::new());
-        while !rest.is_empty() {
-            all.push(render(&read_reply(&mut rest).expect("frames have whole replies")));
-        }
-        all.join("; ").replace("(integer) ", "").replace('"', "")
+        rendered(&std::mem::take(&mut self.received))
     }
+}
+
+/// Whole replies, as in `OK; 1; [a, (nil)]`.
+pub fn rendered(mut replies: &[u8]) -> String {
+    let mut all = Vec::new();
+    while !replies.is_empty() {
+        all.push(render(&read_reply(&mut replies).expect("the replies are whole")));
+    }
+    all.join("; ").replace("(integer) ", "").replace('"', "")
 }

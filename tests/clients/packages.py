@@ -23,7 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 from support import conditions, giving_up, loading, loading_together, loading_with_tags, plain_clients, transactions
-from support.cuts import FAILURE, PIECE_MAX, Network, Place, has_word
+from support.cuts import FAILURE, PIECE_MAX, Network, Place, encode, has_word
 from support.drivers import DRIVERS, REPLY_SECONDS, Driver, build
 from support.expect import equal
 from support.giving_up import ordinary_error
@@ -352,6 +352,36 @@ def unknown_outcome(op, app):
         equal([app.driver.call("GET", key), app.direct("GET", key)], [value, value])
 
 
+def no_id_stands_for_a_part_of_a_pipeline(app):
+    """A step takes 1,024 requests at the most. The first or the second one commits, and the client gives up without its replies."""
+    app.connect(deadline_ms=SHORT_DEADLINE_MS)
+    for lost in (0, 1100):
+        keys = [new_key() for _ in range(2200)]
+        with app.net.cutting(Place.BEFORE_REPLY, word=keys[lost], times=1, then=lambda link: app.net.banned.add(link.session)):
+            reply = app.driver.ask("pipeline", commands=[["INCR", key] for key in keys])
+        app.settle()
+        values = app.direct("MGET", *keys)
+        equal([values[lost], values[-1]], ["1", None])
+        if isinstance(reply, dict):
+            assert "unknown" in reply["error"].lower() and not reply.get("id"), f"one error for all commands has an id: {reply}"
+            continue
+        in_doubt = [one.get("id") for one, value in zip(reply, values) if value and isinstance(one, dict)]
+        equal({app.direct("TXN", "STATUS", step) for step in set(in_doubt)}, {"committed"})
+        for one, value in zip(reply, values):
+            assert value or (isinstance(one, dict) and not one.get("id")), f"a write that never ran has got {one}"
+
+
+def no_write_runs_behind_a_failure(app):
+    """The pipeline is longer than a piece. Its requests have 64 bytes each, so pieces and the libraries' buffers end between two of them."""
+    app.connect()
+    key, failing, read = new_key(), ["SETRANGE", "k" * 13, "600000000", "x"], ["GET", "k" * 44]
+    equal({len(encode([word.encode() for word in request])) for request in (failing, read)}, {64})
+    with app.net.cutting(Place.HELD_REQUEST, word="SETRANGE", times=1):  # by the failover, the library has written all
+        replies = app.driver.ask("pipeline", commands=[failing, *[read] * (PIECE_MAX // 64), ["INCR", key]])
+    assert "same pipeline" in str(replies[-1]), f"the write has got {replies[-1]}"
+    equal(app.driver.call("INCR", key), 1)
+
+
 def is_unknown(reply, cuts):
     [step] = cuts.ids
     assert isinstance(reply, dict) and reply.get("id") == step, f"wanted an unknown outcome with the id {step}, got {reply}"
@@ -425,6 +455,8 @@ OTHERS = [
     idle_subscribers_leave_a_silent_node,
     a_fail_frame_ends_the_attempts,
     closing_says_quit,
+    no_id_stands_for_a_part_of_a_pipeline,
+    no_write_runs_behind_a_failure,
 ]
 CASES = {
     **{f"cut_{kind.__name__}": partial(at_places, kind, EVERYWHERE, False) for kind in KINDS},

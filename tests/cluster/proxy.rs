@@ -64,6 +64,7 @@ fn the_proxy_looks_like_one_server() {
     connections_spread_and_find_each_other(&proxy, &nodes);
     requests_run_although_their_client_has_closed(&proxy);
     begin_needs_a_pinned_connection(&proxy);
+    no_write_runs_behind_a_failure(&proxy, &nodes);
     let (mut by_path, mut reply) = (UnixStream::connect(&socket).expect("it listens"), String::new());
     by_path
         .write_all(b"SENTINEL GET-MASTER-ADDR-BY-NAME mymaster\r\nQUIT\r\n")
@@ -173,6 +174,31 @@ fn requests_run_although_their_client_has_closed(proxy: &Proxy) {
     );
 }
 
+/// The second write arrives while the step of the first one is open.
+fn no_write_runs_behind_a_failure(proxy: &Proxy, nodes: &Nodes) {
+    let mut client = connected(proxy, 1).remove(0);
+    let (failing, push) = (
+        encode(&["SETRANGE", "job", "600000000", "x"]),
+        encode(&["LPUSH", "queue", "job"]),
+    );
+    assert!(call(&mut nodes.client(1), "CLIENT PAUSE 600000 WRITE").is_ok());
+    for (request, all) in [(&failing, failing.len()), (&push, failing.len() + push.len())] {
+        client.send(request).expect("it reads");
+        eventually("the proxy has the write", TIMEOUT, || {
+            (proxy.metric("buffer_bytes") == all as u64).then_some(())
+        });
+    }
+    assert!(call(&mut nodes.client(1), "CLIENT UNPAUSE").is_ok());
+    for code in ["ERR", "TRYAGAIN"] {
+        let reply = client.receive().expect("the proxy answers");
+        assert!(
+            matches!(&reply, Reply::Error(why) if why.starts_with(code)),
+            "{reply:?}"
+        );
+    }
+    assert_eq!(call(&mut client, "LPUSH queue job"), Reply::Int(1));
+}
+
 fn a_stop_lets_commands_finish(proxy: &mut Proxy, nodes: &Nodes) {
     let (mut idle, mut worker) = (connected(proxy, 1).remove(0), blocked(proxy, nodes, "jobs"));
     let mut writer = connected(proxy, 1).remove(0);
@@ -274,6 +300,60 @@ fn a_step_whose_link_has_ended_is_not_run() {
         (!text(&mut nodes.client(1), "CLIENT LIST").contains("name=late")).then_some(())
     });
     assert_eq!(text(&mut nodes.client(1), "GET k"), "first");
+}
+
+/// The application has gone on at another node, where it has taken a lock again and changed a setting twice.
+#[test]
+fn a_node_that_wakes_up_undoes_nothing() {
+    allow_elections();
+    let mut nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&nodes.addresses(), &[]);
+    let (mut clients, lock) = (connected(&proxy, 3), |key: &str| {
+        format!("LOCK {key} me 600000 SESSION")
+    });
+    let frozen = (1..=3)
+        .find(|&node| links(&proxy, &nodes, node) == 3)
+        .expect("few connections share a node");
+    let mut plain = nodes.client(frozen);
+    for client in clients.iter_mut().chain([&mut plain]) {
+        assert!(call(client, "CLIENT SETNAME late").is_ok());
+    }
+    assert!(call(&mut plain, &lock("plain")).number().is_some());
+    assert!(call(&mut clients[0], &lock("again")).number().is_some());
+    assert_eq!(call(&mut clients[0], "UNLOCK again me"), Reply::Int(1));
+    nodes.signal(frozen, "STOP");
+    drop(plain);
+    for (client, line) in
+        clients
+            .iter_mut()
+            .zip(["INCR jobs", &lock("during"), "CONFIG SET lua-time-limit 4000"])
+    {
+        client.send(format!("{line}\r\n").as_bytes()).expect("it reads");
+    }
+    for client in &mut clients {
+        assert!(matches!(client.receive(), Ok(Reply::Int(_) | Reply::Simple(_))));
+    }
+    for key in ["again", "plain"] {
+        assert!(call(&mut clients[0], &lock(key)).number().is_some());
+    }
+    assert!(call(&mut clients[2], "CONFIG SET lua-time-limit 6000").is_ok());
+    nodes.signal(frozen, "CONT");
+    // The lock `last` is released after the others would have been.
+    eventually("the node has ended the connections", TIMEOUT, || {
+        let mut client = nodes.client(frozen);
+        (!text(&mut client, "CLIENT LIST").contains("name=late")
+            && call(&mut client, &lock("last")).number().is_some())
+        .then_some(())
+    });
+    eventually("its own lock is released", TIMEOUT, || {
+        (call(&mut clients[2], "EXISTS last") == Reply::Int(0)).then_some(())
+    });
+    assert_eq!(call(&mut clients[2], "EXISTS again plain during"), Reply::Int(3));
+    let setting = call(&mut nodes.client(frozen), "CONFIG GET lua-time-limit");
+    assert!(
+        matches!(&setting, Reply::Array(pair) if pair[1].text().as_deref() == Some("6000")),
+        "{setting:?}"
+    );
 }
 
 #[test]

@@ -84,7 +84,7 @@ const RELEASE: &str = "redis.call('DECR',KEYS[1])redis.call('INCR',KEYS[2])retur
 
 enum Link {
     Plain(Client),
-    Resumable(Connection),
+    Resumable(Box<Connection>),
 }
 
 fn render(reply: &Frame) -> String {
@@ -286,7 +286,7 @@ async fn watch_beside_aborts(watcher: &mut Link) {
 
 async fn contend(ways: &[Way], history: History) {
     let link = |client: usize| match client % 5 {
-        4 => Link::Resumable(Connection::never_cut(client as u64, &history)),
+        4 => Link::Resumable(Box::new(Connection::never_cut(client as u64, &history))),
         _ => Link::Plain(Client::new(client_address(client % 3))),
     };
     let mut links = (0..CLIENTS).map(link).collect::<Vec<_>>();

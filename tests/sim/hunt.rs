@@ -21,6 +21,7 @@ const TRIES: u64 = 60;
 
 const STALE: &str = "a stale read or a lost write";
 const CYCLE: &str = "not strictly serializable";
+const DIFFERS: &str = "a resumable connection differs from a plain one";
 /// The assertion of openraft that a follower is never sent a newer entry in the place of a committed one.
 const REPLACED: &str = "assertion failed: Some(log_id.to_ref()) <= self.committed().to_ref()";
 
@@ -192,15 +193,20 @@ hunts! {
         relays_may_stop: 1, "a quorum is lost";
     }
     OF_STEPS {
-        steps_unnumbered: 0, "not exactly once";
-        lost_watch_forgotten: 0, "EXEC has run";
+        steps_unnumbered: 0, "not exactly once" | DIFFERS | "a wrong outcome is told";
+        lost_watch_forgotten: 0, "EXEC has run" | DIFFERS;
         blocking_copy_waits: 0, "not exactly once: a pop";
         watch_not_carried: 0, "a conflict is invented";
         abandoned_step_unsettled: 0, "an abandoned step has overtaken" | "an abandoned pop has lost";
         abandoned_pop_kept: 0, "an abandoned pop has lost";
         return_unnumbered: 0, "an abandoned pop has doubled";
-        lost_begin_forgotten: 0, "not exactly once";
-        lost_commit_unasked: 0, "not exactly once";
+        lost_begin_forgotten: 0, "not exactly once" | DIFFERS;
+        lost_commit_unasked: 0, "not exactly once" | DIFFERS;
+        release_ignores_holder: 0, "a lock is released while";
+        copy_keeps_lock: 0, "a lock is released while";
+        queued_unlock_trusted: 0, "a lock is released while";
+        queued_writes_follow_failure: 0, DIFFERS;
+        part_unannounced: 0, "a wrong outcome is told";
     }
     OF_UNANSWERED {
         requests_unnumbered: 0, "increments acknowledged";

@@ -30,8 +30,10 @@ pub struct Connection {
     half_open: Option<TcpStream>,
     /// The chance of a cut at each point of a step.
     cuts: f64,
-    rng: SmallRng,
-    history: Shared,
+    /// Whether a node has sent `END`.
+    pub has_ended: bool,
+    pub rng: SmallRng,
+    pub history: Shared,
 }
 
 impl Connection {
@@ -42,6 +44,7 @@ impl Connection {
             input: Vec::new(),
             half_open: None,
             cuts: 0.15,
+            has_ended: false,
             rng: SmallRng::seed_from_u64(seed),
             history: Rc::clone(history),
         }
@@ -72,6 +75,7 @@ impl Connection {
         let nodes = gateways();
         let node = nodes[self.rng.random_range(0..nodes.len())];
         self.input.clear();
+        self.kept.leave_link();
         self.stream = timeout(SILENCE, TcpStream::connect(node)).await.ok()?.ok();
         self.send(HELLO).await?;
         self.receive().await?;
@@ -98,11 +102,14 @@ impl Connection {
             }
             let mut frame = self.receive().await?;
             while !frame.ends_step() {
+                if matches!(&frame.kind[..], "+TAKES" | "+HOLD") {
+                    self.kept.accept(&frame);
+                }
                 frame = self.receive().await?;
             }
             assert!(
-                frame.is_done(),
-                "a connection ends: {}",
+                frame.kind != "+FAIL",
+                "a connection fails: {}",
                 frame.data.escape_ascii()
             );
             if !self.is_cut() {
@@ -117,25 +124,54 @@ impl Connection {
         if self.cuts == 0.0 {
             first = bytes.len();
         }
-        for piece in bytes.chunks(first) {
-            let mut message = self.kept.step(piece);
-            loop {
-                let Some(frame) = self.try_step(&message).await else {
-                    self.history.count("steps failed");
-                    self.stream = None;
-                    sleep(PAUSE).await;
-                    continue;
-                };
+        let replies = self.run_pieces(bytes.chunks(first)).await;
+        self.history.tell(|| format!("{lines}: {replies}"));
+        assert!(!self.has_ended, "a connection ends at {lines}");
+        replies
+    }
+
+    /// Runs a step to its end, at whichever nodes. Returns whether the node asks for another one.
+    async fn step(&mut self, message: &[u8]) -> bool {
+        loop {
+            if let Some(frame) = self.try_step(message).await {
                 self.kept.accept(&frame);
-                if !frame.more {
-                    break;
-                }
-                message = self.kept.step(b"");
+                self.has_ended = !frame.is_done();
+                return frame.more;
+            }
+            self.history.count("steps failed");
+            self.stream = None;
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// The library writes each further piece while a step is open, and reads when it has written all. The connection may end.
+    pub async fn run_pieces(&mut self, pieces: impl IntoIterator<Item = impl AsRef<[u8]>>) -> String {
+        for (at, piece) in pieces.into_iter().enumerate() {
+            let behind = if at > 0 { self.kept.behind() } else { Vec::new() };
+            let mut message = [behind, self.kept.step(piece.as_ref())].concat();
+            while !self.has_ended && self.step(&message).await {
+                message = [self.kept.behind(), self.kept.step(b"")].concat();
             }
         }
-        let replies = self.kept.replies();
-        self.history.tell(|| format!("{lines}: {replies}"));
-        replies
+        self.kept.replies()
+    }
+
+    /// Runs the first steps of a pipeline, and loses the end of the next one. Returns what the client keeps.
+    pub async fn give_up_after(mut self, lines: &str, steps: usize) -> Resumable {
+        let mut message = self.kept.step(&pipeline(lines));
+        for _ in 0..steps {
+            if !self.step(&message).await {
+                return self.kept;
+            }
+            message = self.kept.step(b"");
+        }
+        self.try_step(&message).await;
+        self.kept
+    }
+
+    /// Leaves its node, which notices that only when the result is dropped.
+    pub fn leave_unnoticed(&mut self) -> Option<TcpStream> {
+        self.stream.take()
     }
 
     /// Ends the session, unless its node has failed.
@@ -312,6 +348,8 @@ impl World<'_> {
             });
         }
         self.have_clients_abandon_steps();
+        self.have_clients_hold_session_locks();
+        self.have_connections_compared();
         self.run_for(Duration::from_secs(3));
         let node = self.rng.random_range(0..3);
         self.cut_both(node, (node + 1) % 3);

@@ -321,6 +321,8 @@ series! {
         seeds: 2,
         draw: Profile::draw_resuming,
         events: ["steps cut", "steps failed", "watched steps committed", "elements popped in steps", "commits in steps", "aborts in steps",
+            "session locks kept", "connections ended with their locks", "pipelines compared", "failures compared",
+            "pipelines given up after a commit", "pipelines given up before a commit",
             "writes abandoned", "pops abandoned"],
     }
     OF_CLOSES: no_copy_of_a_step_runs_after_its_session_has_ended {

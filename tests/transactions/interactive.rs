@@ -68,6 +68,15 @@ fn after_a_refusal_nothing_runs_until_the_client_ends_the_transaction() {
         ),
         ("LOCK $z me 1000", "ERR LOCK is not allowed"),
         ("LOCKCHECK $z 1", "LOCKLOST"),
+        ("EVAL return(redis.call('lockcheck',KEYS[1],1)) 1 $z", "LOCKLOST"),
+        (
+            "EVAL error(redis.pcall('lockcheck',KEYS[1],1).err) 1 $z",
+            "ERR user_script:1: LOCKLOST",
+        ),
+        (
+            "EVAL return(redis.call('xackcheck',KEYS[1],'g','me','1-1')) 1 $z",
+            "NOTPENDING",
+        ),
         ("MULTI", "ERR MULTI is not allowed"),
         ("EXEC", "ERR EXEC is not allowed"),
         ("WATCH $y", "ERR WATCH is not allowed"),

@@ -114,6 +114,12 @@ impl Reply {
         self.error_kind() == Some(ErrorKind::OverLimit)
     }
 
+    /// Whether a script has ended with the error of `LOCKCHECK` or `XACKCHECK`. That may stand behind a position in the script.
+    #[must_use]
+    pub fn passes_on_failed_check(&self) -> bool {
+        matches!(self, Reply::Error(line) if line.split(' ').any(|word| matches!(word, "LOCKLOST" | "NOTPENDING")))
+    }
+
     /// As [`Reply::is_over_limit`], for shards under rules up to 4. They also count an error that quotes a name with the words of a limit.
     #[must_use]
     pub fn resembles_limit(&self) -> bool {

@@ -28,6 +28,10 @@ type conn struct {
 	sent      int
 	open      bool // also while connecting
 	more      bool // the last DONE has asked for another step
+	takesPart bool // the open step leaves writes of `sent` behind
+	outlook   outlook
+	behind    bool   // the next step refuses writes, because of a failure
+	kept      []byte // replies that wait until that is over
 	openedAt  time.Time
 	link      net.Conn
 	address   string
@@ -48,6 +52,12 @@ type conn struct {
 	timedOut     bool
 	readDeadline time.Time
 	untimed      time.Time // a read deadline that has turned out not to apply
+}
+
+// outlook is what TAKES and HOLD have said, until the next DONE.
+type outlook struct {
+	takesPart   bool
+	failedState []byte
 }
 
 type signal chan struct{}
@@ -215,8 +225,12 @@ func (c *conn) giveUp(cause error) {
 }
 
 // outcome needs the lock. go-redis puts the error on all commands of a pipeline, so it is no ordinary one if an earlier step has written.
+// And an ID has to stand for all writes.
 func (c *conn) outcome(cause error) error {
 	if c.ran >= writing && c.owesReply() || c.open && effectsOf(c.pending, c.sent) >= writing {
+		if c.ran >= writing || c.takesPart || c.sent < len(c.pending) && !isAtomic(c.pending) {
+			return &UnknownOutcomeError{Cause: cause}
+		}
 		return &UnknownOutcomeError{ID: c.stepID(), Cause: cause}
 	}
 	return cause
@@ -227,7 +241,8 @@ func (c *conn) stepID() string { return fmt.Sprintf("%s-%d", c.session, c.number
 // end needs the lock.
 func (c *conn) end(err error) {
 	if c.err == nil {
-		c.err = err
+		c.err, c.behind = err, false
+		c.deliver(nil)
 		c.stop()
 		c.readable.raise()
 	}

@@ -52,6 +52,16 @@ func effectsOf(commands []byte, n int) (all effects) {
 	return all
 }
 
+// isAtomic tells whether the commands are a single one, or one transaction.
+func isAtomic(commands []byte) bool {
+	name, rest := cutCommand(commands)
+	for inMulti := bytes.EqualFold(name, []byte("multi")); inMulti && len(rest) > 0; {
+		name, rest = cutCommand(rest)
+		inMulti = !bytes.EqualFold(name, []byte("exec")) && !bytes.EqualFold(name, []byte("discard"))
+	}
+	return len(rest) == 0
+}
+
 // cutCommand returns the name of the first command, and what follows that command. Each is empty if the data ends before it.
 func cutCommand(data []byte) (name, rest []byte) {
 	count, rest := cutLength(data, "*")

@@ -19,8 +19,8 @@ var (
 
 // UnknownOutcomeError means that writes were sent, and may or may not have run.
 type UnknownOutcomeError struct {
-	// ID is the argument for TXN STATUS, which tells whether the writes were committed. It is empty if a plain client of go-redis has lost
-	// its connection during the COMMIT of RunTransaction.
+	// ID is the argument for TXN STATUS, which tells whether the writes were committed. It is empty for a pipeline that takes several
+	// commits, of which only the first may have run, and if a plain client has lost its connection during the COMMIT of RunTransaction.
 	ID string
 	// Cause is the last failure. There is no Unwrap, since libraries retry whatever wraps a network error.
 	Cause error

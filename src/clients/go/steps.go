@@ -38,7 +38,7 @@ func (c *conn) run(life context.Context) {
 func (c *conn) failOver(err error, allSeemWrong bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.link, c.open = nil, true
+	c.link, c.open, c.outlook = nil, true, outlook{}
 	if c.failedAt.IsZero() {
 		c.failedAt = time.Now()
 	}
@@ -139,11 +139,16 @@ func (c *conn) apply(f frame) error {
 			c.state = f.state
 		}
 		c.open, c.more, c.timedOut, c.failedAt = false, f.more, false, time.Time{}
+		c.takeOutlook()
 		if f.more {
 			c.openStep(nil, nil)
 		}
 		c.sendQueued()
 		c.deliver(f.data)
+	case "TAKES":
+		c.outlook.takesPart = true
+	case "HOLD":
+		c.outlook.failedState = f.state
 	case "PUSH":
 		c.deliver(f.data)
 	case "NODES":
@@ -157,8 +162,26 @@ func (c *conn) apply(f frame) error {
 	return c.err
 }
 
+// takeOutlook needs the lock.
+func (c *conn) takeOutlook() {
+	c.takesPart = c.outlook.takesPart
+	if c.behind = c.outlook.failedState != nil && (c.more || c.sent < len(c.pending)); c.behind {
+		c.state = c.outlook.failedState
+		// As in openStep, a failure is left to the reading side.
+		watchedLink{c, c.link}.send(appendMessage(nil, "BEHIND", nil))
+	}
+	c.outlook = outlook{}
+}
+
 // deliver needs the lock.
 func (c *conn) deliver(data []byte) {
+	if len(c.kept) > 0 {
+		data, c.kept = append(c.kept, data...), nil
+	}
+	if c.behind && len(data) <= maxKept {
+		c.kept = data
+		return
+	}
 	if len(c.inbox) > 0 {
 		data = append(c.inbox, data...)
 	}

@@ -13,6 +13,7 @@ import (
 // The limits of docs/resumable.md.
 const (
 	piece   = 512 << 10
+	maxKept = 1 << 20
 	silence = 3 * time.Second
 	pause   = 100 * time.Millisecond
 

@@ -150,6 +150,12 @@ impl Node {
         self.agreed_rules() >= Rules::RELEASE_0_5
     }
 
+    /// Whether locks can store their connection. They can once an upgrade is final.
+    #[must_use]
+    pub fn knows_lock_holders(&self) -> bool {
+        self.agreed_rules() >= Rules::LOCK_HOLDERS
+    }
+
     /// Whether pops can be lent. They can once an upgrade is final.
     #[must_use]
     pub fn knows_loans(&self) -> bool {

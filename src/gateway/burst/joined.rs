@@ -97,12 +97,13 @@ impl Running<'_> {
         self.hand_out(places, replies);
     }
 
-    /// Runs all items as one request with a client's number, up to the first refused one: the writes behind that will be refused, too.
+    /// Runs all items as one request with a client's number. If one is refused, none runs: the number would stand for only a part of them.
     pub(super) async fn run_once(&mut self, number: Number) {
         let places: Vec<usize> = (self.at..self.items.len())
-            .take_while(|&at| !matches!(self.items[at], Item::Refused(_)))
-            .filter(|&at| !matches!(self.items[at], Item::Ready(_)))
+            .filter(|&at| !matches!(self.items[at], Item::Ready(_) | Item::Refused(_)))
             .collect();
+        let has_refused = self.items.iter().any(|item| matches!(item, Item::Refused(_)));
+        let apart = || Error::Invalid("the commands can't run together".into());
         // A pipeline may end early, and a retry couldn't tell where.
         let request = Execution {
             id: Some(number).filter(|_| !mutant::is(Mutant::StepsUnnumbered)),
@@ -114,6 +115,7 @@ impl Running<'_> {
         let outcome = match self.order.error.clone() {
             // A command was refused that another copy may be allowed to run.
             Some(error) => Err(error),
+            None if has_refused => Err(apart()),
             None => execute(self.node, self.context, request, self.wrote).await,
         };
         let error = match outcome {
@@ -121,7 +123,7 @@ impl Running<'_> {
                 return self.hand_out(&places, replies);
             }
             Ok(_) if count == 1 => return self.hand_out(&places, vec![only(outcome)]),
-            Ok(_) => Error::Invalid("the commands can't run together".into()),
+            Ok(_) => apart(),
             Err(error) => error,
         };
         let reply = self.order.reply_to(&error, None);

@@ -118,7 +118,8 @@ impl Running<'_> {
 
     /// Runs the next item, and those that can run with it. The rarer futures are boxed, because each connection has memory for this one.
     async fn step(&mut self) {
-        if let Some(number) = self.order.number.take() {
+        // After a failure only reads are left, and the number must not count as committed.
+        if let Some(number) = self.order.number.take().filter(|_| !self.order.has_failed()) {
             return Box::pin(self.run_once(number)).await;
         }
         if let Some(places) = self.next_mixed() {

@@ -60,6 +60,11 @@ fn not_allowed(what: &str) -> Reply {
     Reply::err(format!("ERR {what} is not allowed between BEGIN and COMMIT"))
 }
 
+/// A check guards its whole transaction, also from inside a script.
+fn is_failed_check(spec: &Spec, reply: &Reply) -> bool {
+    spec.is_check() && reply.is_error() || spec.group == "scripting" && reply.passes_on_failed_check()
+}
+
 impl Session {
     pub(super) fn begin(&mut self, args: &[Bytes]) -> Reply {
         let refusal = if !self.node.knows_interactive() {
@@ -87,9 +92,7 @@ impl Session {
             Err(refusal) => return refusal,
         };
         match self.run_on(&mut work, spec, args).await {
-            Ok(reply) if reply.is_over_limit() || spec.is_check() && reply.is_error() => {
-                self.fail_begun(reply)
-            }
+            Ok(reply) if reply.is_over_limit() || is_failed_check(spec, &reply) => self.fail_begun(reply),
             Ok(reply) => self.keep_work(work, reply),
             Err(reply) => self.fail_begun(reply),
         }

@@ -257,7 +257,7 @@ impl Session {
             eval.guard = self.guard().filter(|_| spec.group == "scripting");
             eval.auditor = Some(self.books.auditor.clone());
         }
-        self.leases.note(spec, &command);
+        self.leases.note(spec, &mut command)?;
         Ok(command)
     }
 

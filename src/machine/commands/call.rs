@@ -70,6 +70,11 @@ impl Call {
         (self.spec.name, &self.args)
     }
 
+    /// Appends arguments that are no keys.
+    pub(super) fn append(&mut self, args: impl IntoIterator<Item = Bytes>) {
+        self.args.extend(args);
+    }
+
     #[must_use]
     pub fn is_write(&self) -> bool {
         match self.spec.access {

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use self::ledger::{LOAN_MS, STEP_LOAN_MS, plain_loan_id, step_loan_id};
-pub(crate) use self::ledger::{cancel, due, ledger_of, lent_ids};
+pub(crate) use self::ledger::{cancel, due, ledger_of, lent_ids, with_returned};
 use super::transfer::{Side, Transfer};
 use super::{Command, View, find, parse_plain};
 use crate::Rules;

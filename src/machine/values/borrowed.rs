@@ -10,7 +10,7 @@ use super::integers::Integers;
 use super::packed::Items;
 use super::{Blob, Kind, Large, Packed, Text, Value, hash};
 use crate::json::Short;
-use quorate_base::Millis;
+use quorate_base::{Millis, RequestId};
 
 /// What a key holds, to be read.
 #[derive(Debug, Clone, Copy)]
@@ -154,6 +154,15 @@ impl<'a> ValueRef<'a> {
     pub fn token(self) -> Option<u64> {
         match self.whole()? {
             Value::Locked(locked) => Some(locked.token),
+            Value::SessionLock(held) => Some(held.lock.token),
+            _ => None,
+        }
+    }
+
+    /// See [`SessionLock::holder`](super::SessionLock::holder).
+    pub(crate) fn holder(self) -> Option<RequestId> {
+        match self.whole()? {
+            Value::SessionLock(held) => Some(held.holder),
             _ => None,
         }
     }
@@ -163,6 +172,7 @@ impl<'a> ValueRef<'a> {
     pub(crate) fn for_other_key(self) -> Value {
         match self.whole() {
             Some(Value::Locked(locked)) => Value::Str(locked.owner.clone()),
+            Some(Value::SessionLock(held)) => Value::Str(held.lock.owner.clone()),
             _ => self.to_value(),
         }
     }

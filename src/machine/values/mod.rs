@@ -7,7 +7,8 @@
 //!         ├─ Flagged(Box<Flagged>)  a string with the metadata of memcached clients
 //!         ├─ Locked(Box<Locked>)    a string that is a lock with a fencing token
 //!         ├─ Chunked(Arc<Chunks>)   a long string of which parts were changed
-//!         └─ Json(Short)            a short JSON document; long ones are `Large`
+//!         ├─ Json(Short)            a short JSON document; long ones are `Large`
+//!         └─ SessionLock(Box<…>)    a lock that ends with a connection
 //! ```
 //!
 //! As in Redis, a collection that has become large stays large until its key is removed. A collection is never stored
@@ -48,7 +49,7 @@ pub use borrowed::ValueRef;
 pub use chunks::Chunks;
 pub use expiring::Expiring;
 pub use flagged::Flagged;
-pub use locked::Locked;
+pub use locked::{Locked, SessionLock};
 pub use marks::Marks;
 pub use members::{Cursor, Members, Page};
 pub use packed::{Item, PACKED_BYTES_MAX, Packed};
@@ -85,6 +86,8 @@ pub enum Value {
     /// A long string of which parts were changed.
     Chunked(Arc<Chunks>),
     Json(json::Short),
+    /// A string that `LOCK … SESSION` has written.
+    SessionLock(Box<SessionLock>),
 }
 
 const _: () = assert!(size_of::<Value>() == 16);
@@ -118,7 +121,11 @@ impl Value {
     #[must_use]
     pub fn kind(&self) -> Option<Kind> {
         match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) => None,
+            Value::Str(_)
+            | Value::Flagged(_)
+            | Value::Locked(_)
+            | Value::SessionLock(_)
+            | Value::Chunked(_) => None,
             Value::Packed(kind, _) => Some(*kind),
             Value::Large(large) => Some(large.kind()),
             Value::Json(_) => Some(Kind::Json),
@@ -132,6 +139,7 @@ impl Value {
             Value::Str(blob) => Some(Text::Blob(blob)),
             Value::Flagged(flagged) => Some(Text::Blob(&flagged.data)),
             Value::Locked(locked) => Some(Text::Blob(&locked.owner)),
+            Value::SessionLock(held) => Some(Text::Blob(&held.lock.owner)),
             Value::Chunked(chunks) => Some(Text::Chunks(chunks)),
             Value::Packed(..) | Value::Large(_) | Value::Json(_) => None,
         }
@@ -146,6 +154,7 @@ impl Value {
             Value::Large(large) => large.weight(),
             Value::Flagged(flagged) => flagged.weight(),
             Value::Locked(locked) => locked.weight(),
+            Value::SessionLock(held) => held.weight(),
             Value::Chunked(chunks) => chunks.len(),
         }
     }
@@ -173,9 +182,12 @@ impl Value {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         match self {
-            Value::Str(_) | Value::Flagged(_) | Value::Locked(_) | Value::Chunked(_) | Value::Json(_) => {
-                false
-            }
+            Value::Str(_)
+            | Value::Flagged(_)
+            | Value::Locked(_)
+            | Value::SessionLock(_)
+            | Value::Chunked(_)
+            | Value::Json(_) => false,
             Value::Packed(_, packed) => packed.bytes() == 0,
             Value::Large(large) => large.len() == 0 && large.kind() != Kind::Stream,
         }
@@ -195,6 +207,7 @@ impl Value {
             Value::Large(large) => large.kind().seed().wrapping_add(large.digest()),
             Value::Flagged(flagged) => flagged.mix(flagged.data.hash()),
             Value::Locked(locked) => locked.mix(locked.owner.hash()),
+            Value::SessionLock(held) => held.mix(held.lock.owner.hash()),
             Value::Chunked(chunks) => chunks.digest(),
             Value::Json(short) => Kind::Json.seed() ^ short.0.hash(),
         }
@@ -209,6 +222,7 @@ impl Value {
             Value::Large(large) => large.kind().seed().wrapping_add(large.digest_by_walk()),
             Value::Flagged(flagged) => flagged.mix(xxh3_64(&flagged.data)),
             Value::Locked(locked) => locked.mix(xxh3_64(&locked.owner)),
+            Value::SessionLock(held) => held.mix(xxh3_64(&held.lock.owner)),
             Value::Chunked(chunks) => chunks.digest_by_walk(),
             Value::Json(short) => Kind::Json.seed() ^ xxh3_64(&short.0),
         }

@@ -150,23 +150,24 @@ impl Connection {
     }
 
     /// Answers all requests with errors. Merely closing would make many libraries send their writes again.
-    ///
-    /// The first requests in `sent` may have their replies already, as those of an open transaction do. Then there are too many errors,
-    /// but each write in doubt still gets an `UNKNOWN`, and the connection ends behind them.
     fn refuse_requests(&mut self, why: &str, is_in_doubt: bool) {
         let (why, id, metrics) = (
             why.replace(['\r', '\n'], " "),
             self.session.id(),
             &self.shared.metrics,
         );
-        let count = |parts: &[&[u8]]| Requests::of(parts).count();
+        let count = |parts: &[&[u8]]| {
+            Requests::of(parts)
+                .count()
+                .saturating_sub(self.session.answered())
+        };
         let all = if self.has_requests() {
             count(&[&self.session.sent, &self.application.queued])
         } else {
             0
         };
         let unknown = if is_in_doubt {
-            count(&[&self.session.sent])
+            count(&[self.session.step()])
         } else {
             0
         };

@@ -205,18 +205,31 @@ impl Connection {
             };
             match frame.kind {
                 b"DONE" => {
-                    if let Err(why) = self.session.end_step(&frame) {
+                    let outlook = std::mem::take(&mut link.outlook);
+                    if let Err(why) = self.session.end_step(&frame, outlook.taken) {
                         return Ok(Err(why));
                     }
-                    self.application.reply(frame.data);
                     self.application.has_loans = self.session.owes_receipt();
+                    let has_more = frame.more || !self.application.queued.is_empty();
+                    let failed_state = outlook.failed_state.filter(|_| has_more);
+                    // The next step confirms loans, so their replies can't wait for it.
+                    if failed_state.is_some() && !self.application.has_loans {
+                        self.application.hold(frame.data);
+                    } else {
+                        self.application.reply(frame.data);
+                    }
+                    if let Some(state) = failed_state {
+                        self.session.stay_behind_failure(state, &mut link.output);
+                    }
                     self.failing = None;
                     if frame.makes_progress() {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }
                 }
                 b"LENT" => self.session.note_loans(),
-                b"PUSH" => self.application.reply(frame.data),
+                b"TAKES" => link.outlook.taken = Some(frame.consumed),
+                b"HOLD" => link.outlook.failed_state = Some(frame.state.to_vec()),
+                b"PUSH" => self.application.push(frame.data),
                 b"NODES" => self.shared.nodes.learn(&link.cluster, frame.data),
                 b"END" => {
                     self.application.reply(frame.data);

@@ -116,6 +116,9 @@ class Link:
         """Returns whether the connection goes on."""
         assert len(piece) <= PIECE_MAX, f"a piece has {len(piece)} bytes"
         assert not self.is_open, f"{kind} while step {self.number} is open"
+        if kind == b"BEHIND":
+            self.to_node.write(encode([kind, piece]))
+            return True
         if kind == b"ABANDON":
             self.to_node.write(b"" if self.network.refuses_abandons else encode([kind, piece]))
             self.is_open = True

@@ -18,7 +18,7 @@ function isWrite(name: string): boolean {
 }
 
 /** The offset and the upper-case words of each command. The last one may be cut off. A word that is too long for a keyword is empty. */
-function* commandsIn(bytes: Buffer): Generator<{ start: number; words: string[] }> {
+function* commandsIn(bytes: Buffer): Generator<{ start: number; words: string[]; isWhole: boolean }> {
   let at = 0;
   const header = (): number => {
     const end = bytes.indexOf(0x0d, at);
@@ -29,13 +29,20 @@ function* commandsIn(bytes: Buffer): Generator<{ start: number; words: string[] 
   while (at < bytes.length) {
     const start = at;
     const words: string[] = [];
-    for (let left = header(); left > 0 && at < bytes.length; left--) {
+    let left = header();
+    for (; left > 0 && at < bytes.length; left--) {
       const size = header();
       if (at + size <= bytes.length) words.push(size > WORD_BYTES_MAX ? "" : bytes.toString("latin1", at, at + size).toUpperCase());
       at += size + 2;
     }
-    if (words.length > 0) yield { start, words };
+    if (words.length > 0) yield { start, words, isWhole: left === 0 && at <= bytes.length };
   }
+}
+
+export function countWhole(bytes: Buffer): number {
+  let count = 0;
+  for (const { isWhole } of commandsIn(bytes)) if (isWhole) count++;
+  return count;
 }
 
 /** The offset of the first command that may write. */

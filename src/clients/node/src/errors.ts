@@ -2,7 +2,7 @@
 export const CLOSED = "Connection is closed.";
 
 /**
- * The command may or may not have run. `TXN STATUS` with `id` tells whether its connection's last step has committed.
+ * The command may or may not have run. `TXN STATUS` with `id` tells which.
  *
  * `id` is empty if a plain client of ioredis has lost its connection during the COMMIT of `runTransaction`.
  */

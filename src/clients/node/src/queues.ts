@@ -21,8 +21,8 @@ export class Queues implements Owner {
     this.#lastSent = this.#client.commandQueue.peekBack();
   }
 
-  onGiveUp({ id, reason, isRefused }: Ending): void {
-    if (id) this.#rejectSent(id, reason);
+  onGiveUp({ id, taken = 0, reason, isRefused }: Ending): void {
+    if (id) this.#rejectSent(id, taken, reason);
     this.#lastSent = undefined;
     if (reason && isRefused) {
       this.#refusedAt ??= performance.now();
@@ -38,14 +38,15 @@ export class Queues implements Owner {
     }
   }
 
-  /** ioredis would send these again in its next session. Reads have only shared the step, and get an ordinary error. */
-  #rejectSent(id: string, reason?: string): void {
+  /** ioredis would send these again in its next session. Reads, and writes that the step has left behind, get an ordinary error. */
+  #rejectSent(id: string, taken: number, reason?: string): void {
     const queue = this.#client.commandQueue;
     const count = this.#lastSent ? queue.toArray().indexOf(this.#lastSent) + 1 : 0;
     const sequence = new Sequence();
     for (let i = 0; i < count; i++) {
       const command = queue.shift()?.command;
-      command?.reject(sequence.kindOf(command.name) === "write" ? new UnknownOutcomeError(id, reason) : new Error(reason ?? CLOSED));
+      const isInDoubt = command && sequence.kindOf(command.name) === "write" && i < taken;
+      command?.reject(isInDoubt ? new UnknownOutcomeError(id, reason) : new Error(reason ?? CLOSED));
     }
   }
 

@@ -1,18 +1,21 @@
 import { randomBytes } from "node:crypto";
 import { Duplex } from "node:stream";
 import { abandon, FORGET_MS } from "./abandon";
-import { firstBlocking, firstWrite } from "./commands";
+import { countWhole, firstBlocking, firstWrite } from "./commands";
 import { Bytes, type Frame } from "./frames";
 import { Hold, holdsBefore, waiters } from "./holds";
 import { Link, PAUSE_MS, PIECE_BYTES, type Route, type Step } from "./link";
 
 const QUIT: Buffer = Buffer.from("*1\r\n$4\r\nQUIT\r\n");
 const EMPTY: Buffer = Buffer.alloc(0);
+const KEPT_BYTES = 1 << 20;
 const HELD = "an abandoned write of this process may still run, and no node has settled it; later writes were not sent";
 
 export interface Ending {
   /** The open step, if its outcome is unknown. */
   id?: string;
+  /** How many of the commands without a reply that step takes. The writes behind them have not run. */
+  taken?: number;
   /** Missing if the library itself has closed the socket. */
   reason?: string;
   /** No node has ever answered, and no address has one. */
@@ -38,6 +41,15 @@ export class ResumableSocket extends Duplex {
   #text = "";
   #number = 1;
   #state = EMPTY;
+  /** The whole commands in so many first bytes of `#sent` have their replies. They are an open transaction. */
+  #answered = 0;
+  /** The bytes of `#sent` that the open step takes, if it leaves writes behind. */
+  #taken?: number;
+  /** What TAKES and HOLD have said, until the next DONE. */
+  #outlook: { taken?: number; failedState?: Buffer } = {};
+  /** Replies that wait until the commands behind a failure are refused. */
+  readonly #kept = new Bytes();
+  #isBehindFailure = false;
   /** The cluster that has the session. Empty until a node has greeted. */
   #clusterId = "";
   #address: string;
@@ -135,8 +147,22 @@ export class ResumableSocket extends Duplex {
     const hold = isUnknown && this.#mayAbandon && !this.#isReplaced() ? this.#holdOthers(this.#sent.all()) : undefined;
     if (hold) abandon(this.#route, this.#clusterId, this.#step(), this.#address, hold);
     else this.#hold?.release();
-    if (this.#phase !== "ended") this.#owner.onGiveUp({ ...this.#ending, id: isUnknown ? `${this.#session}-${this.#number}` : undefined });
+    this.#deliver(EMPTY);
+    if (this.#phase !== "ended") this.#owner.onGiveUp({ ...this.#ending, ...(isUnknown && this.#inDoubt()) });
     done(error);
+  }
+
+  #inDoubt(): Ending {
+    const sent = this.#sent.all();
+    const taken = countWhole(sent.subarray(0, this.#taken)) - countWhole(sent.subarray(0, this.#answered));
+    return { id: `${this.#session}-${this.#number}`, taken };
+  }
+
+  /** `push` might buffer the data, but the owner must know at any time which commands have their replies. */
+  #deliver(data: Buffer): void {
+    const all = this.#kept.length > 0 ? Buffer.concat([this.#kept.all(), data]) : data;
+    this.#kept.remove(this.#kept.length);
+    if (all.length > 0) this.emit("data", all);
   }
 
   #step(): Step {
@@ -249,11 +275,15 @@ export class ResumableSocket extends Duplex {
   #take(frame: Frame): void {
     const { kind, data } = frame;
     if (this.#phase === "quitting") return;
+    if (kind === "TAKES") this.#outlook.taken = frame.consumed;
+    if (kind === "HOLD") this.#outlook.failedState = Buffer.from(frame.state);
     if (kind === "DONE") this.#endStep(frame);
     // Before the data, since its reader may close the socket.
     if (kind === "END") this.#phase = "ended";
-    // `push` might buffer the data, but the owner must know at any time which commands have their replies.
-    if (data.length > 0 && (kind === "DONE" || kind === "PUSH" || kind === "END")) this.emit("data", data);
+    if (kind === "DONE" || kind === "PUSH" || kind === "END") {
+      if (this.#isBehindFailure && kind !== "END" && this.#kept.length + data.length <= KEPT_BYTES) this.#kept.add(data);
+      else this.#deliver(data);
+    }
     if (kind === "NODES" && !this.#isReplaced()) this.#route.cluster.learnt = data.toString().split(" ").filter(Boolean);
     if (kind === "END") this.destroy();
     if (kind === "FAIL") {
@@ -266,6 +296,9 @@ export class ResumableSocket extends Duplex {
     this.#number += 1;
     this.#sent.remove(consumed);
     if (state.length > 0) this.#state = Buffer.from(state);
+    // A step that leaves a transaction open takes all commands.
+    this.#answered = more ? Math.max(this.#answered - consumed, 0) : this.#sent.length;
+    this.#takeOutlook(more || this.#text !== "" || this.#queued.length > 0);
     if (this.#phase === "resuming") this.#route.cluster.preferred = this.#address;
     this.#failures = 0;
     this.#isOpen = more;
@@ -279,7 +312,18 @@ export class ResumableSocket extends Duplex {
     }
   }
 
+  #takeOutlook(hasMore: boolean): void {
+    const { taken, failedState } = this.#outlook;
+    this.#outlook = {};
+    this.#taken = taken;
+    this.#isBehindFailure = hasMore && failedState !== undefined;
+    if (!hasMore || !failedState) return;
+    this.#state = failedState;
+    this.#link?.send("BEHIND", EMPTY);
+  }
+
   #drop(): void {
+    this.#outlook = {};
     this.#link?.close();
     this.#link = undefined;
   }

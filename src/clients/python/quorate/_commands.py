@@ -36,5 +36,11 @@ def has_write(request: bytes | bytearray) -> bool:
     return not HARMLESS.issuperset(names(request))
 
 
+def is_atomic(request: bytes | bytearray) -> bool:
+    """Whether it is one command, or one transaction."""
+    found = list(names(request))
+    return len(found) <= 1 or (found[0] == b"MULTI" and {b"EXEC", b"DISCARD"}.isdisjoint(found[:-1]))
+
+
 def may_time_out(request: bytes) -> bool:
     return request != SUBSCRIBERS_PING and TIMED.issuperset(names(request))

@@ -6,7 +6,8 @@ import redis
 class UnknownOutcomeError(redis.RedisError):
     """The commands may or may not have run. `TXN STATUS` with `id` tells which. It is no `ConnectionError`, since those get retried.
 
-    `id` is empty if a plain client of redis-py has lost its connection during the COMMIT of `run_transaction`.
+    `id` is empty for a pipeline that takes several commits, of which only the first may have run, and if a plain client has lost its
+    connection during the COMMIT of `run_transaction`.
     """
 
     def __init__(self, id: str, reason: str) -> None:

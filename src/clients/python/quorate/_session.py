@@ -9,9 +9,9 @@ import redis
 
 from ._abandon import Route, Step, abandon, backlog_of, forget
 from ._call import CALL
-from ._commands import has_write
+from ._commands import has_write, is_atomic
 from ._errors import EndedError, UnknownOutcomeError
-from ._wire import HEADER, LINE_BYTES, PIECE, PIECE_BYTES, QUIT, SILENCE_SECONDS, message, resume
+from ._wire import BEHIND, HEADER, HELD_BYTES, LINE_BYTES, PIECE, PIECE_BYTES, QUIT, SILENCE_SECONDS, message, resume
 
 STARTING = ("CLUSTERDOWN", "LOADING", "TRYAGAIN")
 WATCH = b"\r\n$5\r\nWATCH\r\n"
@@ -45,6 +45,11 @@ class Session:
         self._number = 1
         self._state = b""
         self._sent = bytearray()
+        self._earlier = bytearray()  # what earlier steps have consumed of the pending call
+        self._takes_part = False  # the open step leaves writes of `sent` behind
+        self._outlook: dict[bytes, bytes] = {}  # the states of TAKES and HOLD, until the next DONE
+        self._held = bytearray()  # replies that wait until the requests behind a failure are refused
+        self._is_holding = False
         self._input = bytearray()
         self._greeted_by: str | None = None  # the last address that got `sent`
         self._is_greeted = False
@@ -103,6 +108,8 @@ class Session:
                     break
                 if kind == b"DONE":
                     output += self._end_step(int(consumed), more == b"1", buffer[header.end() : middle])
+                elif kind in (b"TAKES", b"HOLD"):
+                    self._outlook[bytes(kind)] = bytes(buffer[header.end() : middle])
                 self._take_data(kind, buffer[middle:end])
             elif end := buffer.find(b"\n") + 1:
                 output += self._greet(buffer[:end].decode(errors="replace").rstrip())
@@ -151,6 +158,7 @@ class Session:
             self.address = self._cluster.after(self.address)
         self.is_open, self.is_resuming, self._is_greeted, self._claim = True, True, False, None
         self._input.clear()
+        self._outlook.clear()
 
     def farewell(self) -> bytes:
         """What to send before the client closes the connection, so that the cluster needn't keep its last replies for a retry."""
@@ -168,12 +176,16 @@ class Session:
     def give_up(self, reason: str, abandons: bool = True) -> None:
         if self.error:
             return
-        if not has_write(self._sent):
+        self._release()
+        writes, has_written = has_write(self._sent), has_write(self._earlier)
+        if not writes and not has_written:
             self.error = redis.ConnectionError(reason)
             return
         step_id = f"{self._name}-{self._number}"
-        self.error = UnknownOutcomeError(step_id, reason)
-        if abandons and self.is_open and not self.is_replaced:
+        # redis-py has one error for a whole pipeline, so an id has to stand for all of its writes.
+        is_partial = has_written or self._takes_part or (self.queued and not is_atomic(self._sent + self.queued))
+        self.error = UnknownOutcomeError("" if is_partial else step_id, reason)
+        if writes and abandons and self.is_open and not self.is_replaced:
             request = resume(self._name, self._number, self._state, self._sent, b"ABANDON")
             abandon(self._cluster_id, Step(step_id, request, self._greeted_by or self.address, self._route))
 
@@ -232,26 +244,51 @@ class Session:
 
     def _end_step(self, consumed: int, more: bool, state: bytearray) -> bytes:
         self._number += 1
+        if more or self.queued:
+            self._earlier += self._sent[:consumed]
+        elif self._earlier:
+            self._earlier.clear()
         del self._sent[:consumed]
         if state:
             self._state = bytes(state)
+        behind = self._take_outlook(more or bool(self.queued))
         if self.is_resuming:
             if self.failures and not self.is_replaced:
                 self._cluster.preferred = self.address
             self.is_resuming, self.failures, self._last_failure = False, 0, ""
         self.is_open = more
         if more:
-            return PIECE % (0, b"")
+            return behind + PIECE % (0, b"")
         if self.queued:
-            return self._open_step()
+            return behind + self._open_step()
         self.call = None
         self._is_watching &= not self._ends_watch
         return b""
 
+    def _take_outlook(self, has_more: bool) -> bytes:
+        """Returns what has to precede the next step."""
+        self._takes_part = self._outlook.pop(b"TAKES", None) is not None
+        failed_state = self._outlook.pop(b"HOLD", None)
+        self._is_holding = has_more and failed_state is not None
+        if not has_more or failed_state is None:
+            return b""
+        self._state = failed_state
+        return BEHIND
+
+    def _release(self) -> None:
+        if self._held:
+            held, self._held = self._held, bytearray()
+            self._deliver(held)
+
     def _take_data(self, kind: bytes, data: bytearray) -> None:
-        if data and kind in (b"DONE", b"PUSH", b"END"):
-            self._has_replies |= kind != b"PUSH"
-            self._deliver(data)
+        if kind in (b"DONE", b"PUSH", b"END"):
+            self._has_replies |= bool(data) and kind != b"PUSH"
+            if self._is_holding and kind != b"END" and len(self._held) + len(data) <= HELD_BYTES:
+                self._held += data
+            else:
+                self._release()
+                if data:
+                    self._deliver(data)
         if kind == b"NODES" and not self.is_replaced:
             self._cluster.learnt = data.decode(errors="replace").split()
         elif kind == b"FAIL":

@@ -6,8 +6,10 @@ SILENCE_SECONDS = 3.0
 PAUSE_SECONDS = 0.1
 PIECE_BYTES = 512 << 10
 LINE_BYTES = 64 << 10
+HELD_BYTES = 1 << 20
 HELLO = b"*2\r\n$5\r\nHELLO\r\n$9\r\nRESUMABLE\r\n"
 QUIT = b"*1\r\n$4\r\nQUIT\r\n"
+BEHIND = b"*2\r\n$6\r\nBEHIND\r\n$0\r\n\r\n"
 PIECE = b"*2\r\n$4\r\nSTEP\r\n$%d\r\n%b\r\n"
 HEADER = re.compile(rb"\+(\S+) (\d{1,20}) (\d{1,20}) (\d{1,20}) (\d{1,20})\r\n")
 

@@ -20,6 +20,8 @@ mod abandon;
 mod cut;
 mod greeting;
 mod receipts;
+mod locks;
+mod outlook;
 mod run;
 mod scripts;
 mod state;
@@ -52,7 +54,7 @@ pub(super) const PIECE_BYTES: usize = 512 << 10;
 /// The number of a session's first step.
 const FIRST_NUMBER: u64 = 1;
 
-const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP or ABANDON with bytes";
+const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP, BEHIND or ABANDON with bytes";
 
 /// How a step ends.
 enum Ending {
@@ -80,6 +82,8 @@ struct Steps {
     has_all_writes: bool,
     /// Whether an earlier connection may have sent this step, too.
     may_be_copy: bool,
+    /// Whether the client had left before this node read its step.
+    is_unwanted: bool,
     unconsumed: Unconsumed,
     state: State,
     /// What the client knows: the state, and the epoch of the map with its addresses.
@@ -101,6 +105,7 @@ impl Steps {
             session: None,
             has_all_writes: false,
             may_be_copy: true,
+            is_unwanted: false,
             unconsumed: Unconsumed::default(),
             state: State::default(),
             told: State::default(),
@@ -134,6 +139,7 @@ impl Session {
                 steps
                     .hang_up
                     .abandon_if_ended(&mut steps.stream, &mut steps.input.buffer);
+                steps.is_unwanted = steps.hang_up.caller.has_hung_up();
             }
             let taken = match (&message[..], std::mem::replace(&mut has_resumed, true)) {
                 ([name, session, number, state], false) if name == "RESUME" => {
@@ -147,6 +153,10 @@ impl Session {
                 ([name, bytes], true) if name == "STEP" || name == "PART" || name == "ABANDON" => {
                     self.may_be_client_of_0_4 &= !(bytes.is_empty() && name == "PART");
                     self.take_bytes(&mut steps, bytes)
+                }
+                ([name, _], true) if name == "BEHIND" => {
+                    self.go_on_refusing(&mut steps);
+                    Ok(())
                 }
                 _ => Err(Ending::Fail(MALFORMED.into())),
             };
@@ -299,6 +309,15 @@ impl Session {
             }
         }
         let has_more = steps.unconsumed.has_more_than(steps.state.queued);
+        let takes = has_more
+            .then(|| steps.announce_next())
+            .flatten()
+            .unwrap_or_default();
+        let hold = if self.order.has_failed() {
+            steps.offer_to_hold()
+        } else {
+            Vec::new()
+        };
         if !has_more && steps.unconsumed.bytes() == 0 {
             self.order.forget_failures();
         }
@@ -311,11 +330,13 @@ impl Session {
         }
         let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
         let lines = format!(
-            "{}{lent}+DONE {consumed} {more} {} {data}\r\n",
+            "{}{lent}{takes}+DONE {consumed} {more} {} {data}\r\n",
             self.new_addresses(steps),
             state.len()
         );
-        self.replies.out.prepend(&[lines.as_bytes(), &state].concat());
+        self.replies
+            .out
+            .prepend(&[&hold, lines.as_bytes(), &state].concat());
         (steps.id.seq, steps.may_be_copy) = (steps.id.seq.wrapping_add(1), false);
     }
 

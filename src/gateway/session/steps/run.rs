@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
 use super::{Ending, FIRST_NUMBER, Steps, header};
+use crate::catalogue::table;
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
 use crate::session::waiting::{Waited, Waiter, Woken};
@@ -19,6 +20,7 @@ use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{Known, Node, status};
 use quorate_host::elsewhere;
+use quorate_machine::gateway_commands::Effect;
 
 /// How often a client with an open step hears from this node.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -124,22 +126,10 @@ impl Session {
         if let Some(first) = requests.front_mut() {
             steps.state.restore_ids(first);
         }
-        if kind != Kind::Repeatable
-            && let Err(ending) = self.number_step(steps, count).await
-        {
-            return Ok((self, ending));
-        }
-        if steps.may_be_copy
-            && let Err(ending) = Box::pin(self.check_copy(steps, kind, count)).await
-        {
-            return Ok((self, ending));
-        }
-        let has_lost_locks = steps.may_be_copy && steps.state.holds_locks;
-        if (has_lost_locks || steps.missed.may_have_lost_any())
-            && let Err(ending) = Box::pin(self.check_losses(steps, kind, count)).await
-        {
-            return Ok((self, ending));
-        }
+        let has_lost_locks = match self.check_step(steps, kind, count).await {
+            Ok(has_lost_locks) => has_lost_locks,
+            Err(ending) => return Ok((self, ending)),
+        };
         if count == 0
             && let Some(error) = steps.unconsumed.malformed.take()
         {
@@ -147,20 +137,51 @@ impl Session {
             return Ok((self, Ending::End));
         }
         self.spread_scripts(steps, &requests).await?;
+        self.leases.holder = Some(steps.id);
         let (mut session, ending) = self.run_cut(steps, kind, to_queue, requests).await?;
+        if matches!(ending, Ending::Done(1..)) {
+            session.review_locks(steps).await?;
+        }
         if has_lost_locks || steps.missed.ends_after_watch && !session.transaction.has_watched() {
             session.replies.close();
         }
         Ok((session, ending))
     }
 
-    /// Ends the connection if its library relies on something that a failover has lost. A step that has committed gets its replies first.
-    async fn check_losses(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
-        let has_lost_locks = steps.may_be_copy && steps.state.holds_locks;
-        if !has_lost_locks && !self.needs_lost_script(steps, count).await? {
+    /// Numbers a step, and ends it if it can't run as it is. Returns whether a failover has cost the connection a lock.
+    async fn check_step(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<bool, Ending> {
+        // The client may have run such a command at the next node, and later ones. No number keeps this copy from undoing those.
+        let changes_server = |request: &Vec<Bytes>| table::effect(request) != Effect::Ordinary;
+        if steps.is_unwanted
+            && steps.unconsumed.requests()[..steps.state.queued + count]
+                .iter()
+                .any(changes_server)
+        {
+            return Err(gone());
+        }
+        if kind != Kind::Repeatable {
+            self.number_step(steps, count).await?;
+        }
+        let mut has_lost_locks = false;
+        if steps.may_be_copy {
+            Box::pin(self.check_copy(steps, kind, count)).await?;
+            has_lost_locks = Box::pin(self.check_locks(steps, kind, count)).await?;
+        }
+        if !has_lost_locks {
+            steps.check_announced(&self.node, kind, count).await?;
+            if steps.missed.may_have_lost_any() {
+                Box::pin(self.check_scripts(steps, kind, count)).await?;
+            }
+        }
+        Ok(has_lost_locks)
+    }
+
+    /// Ends the connection if its library relies on a script that a failover has lost. A step that has committed gets its replies first.
+    async fn check_scripts(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+        if !self.needs_lost_script(steps, count).await? {
             return Ok(());
         }
-        if !has_lost_locks && steps.state.watches {
+        if steps.state.watches {
             // Some libraries would send the transaction again, without its `WATCH`. So it fails first.
             self.transaction.lose_watch();
             steps.missed.ends_after_watch = true;

@@ -40,6 +40,8 @@ pub(super) struct State {
     pub watched: Bytes,
     /// See `receipts.rs`.
     pub loans: Bytes,
+    /// The last step of which the client was told that it takes only a part of the writes; see `outlook.rs`.
+    pub announced: u64,
     pub setters: Vec<Vec<Bytes>>,
 }
 
@@ -75,6 +77,7 @@ impl State {
         let later = [self.has_begun.into(), self.holds_locks.into(), self.blocked_since];
         numbers.extend(later.map(|number| Bytes::from(number.to_string())));
         numbers.extend([self.scripts.clone(), self.watched.clone(), self.loans.clone()]);
+        numbers.push(self.announced.to_string().into());
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(&self.setters) {
             header(&mut out, '*', request.len());
@@ -114,6 +117,7 @@ impl State {
             scripts: numbers.get(11).cloned().unwrap_or_default(),
             watched: numbers.get(12).cloned().unwrap_or_default(),
             loans: numbers.get(13).cloned().unwrap_or_default(),
+            announced: number(14).unwrap_or(0) as u64,
             setters: setters.iter().all(sets).then(|| setters.to_vec())?,
         })
     }

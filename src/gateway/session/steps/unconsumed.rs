@@ -63,6 +63,14 @@ impl Unconsumed {
         self.end - self.start
     }
 
+    /// The bytes of so many first requests.
+    pub(super) fn bytes_of(&self, count: usize) -> usize {
+        self.ends
+            .range(..count)
+            .next_back()
+            .map_or(0, |end| end - self.start)
+    }
+
     pub(super) fn requests(&mut self) -> &[Vec<Bytes>] {
         self.requests.make_contiguous()
     }

@@ -17,7 +17,7 @@ use super::{Loan, LoanStep};
 use crate::commands::transfer::Side;
 use crate::commands::{Done, View};
 use crate::values::list::{self, End};
-use crate::values::{Kind, ValueRef};
+use crate::values::{Kind, Value, ValueRef, zset};
 use quorate_base::database::{LEDGERS, key_in, name_of, split};
 use quorate_base::{Millis, Mutant, Reply, RequestId, mutant};
 
@@ -291,7 +291,7 @@ pub(crate) fn with_returned(
     ledger: ValueRef<'_>,
     until: Millis,
 ) -> Option<(Value, Option<Millis>)> {
-    let is_old = |entry: &[u8]| id_and_time(entry).is_some_and(|(_, time)| time <= until);
+    let is_old = |entry: &[u8]| Head::of(entry).is_some_and(|head| head.time <= until);
     let entries = list::iter(ledger, End::Right).filter(|entry| is_old(entry));
     let mut returned = None;
     for loan in entries.filter_map(|entry| Loan::of_entry(&Bytes::copy_from_slice(&entry))) {

@@ -1,20 +1,24 @@
 //! Locks: `LOCK`, `LOCKRENEW`, `UNLOCK`, `LOCKINFO` and `LOCKCHECK`. A lock is a string, its owner, that expires. So locks that other
 //! clients take by `SET key owner NX PX ms` and release by scripts are locks here, too; such a one gets its fencing token when its owner
 //! sends `LOCK` or `LOCKRENEW`.
+//!
+//! A gateway releases a lock with `SESSION` when it notices the end of the connection, which may be long after the owner has taken the lock
+//! again elsewhere. So it adds the option `HOLDER id` to both commands. Each `LOCK` replaces the stored holder, and such an `UNLOCK` compares it.
 
 use bytes::Bytes;
 
 use super::told::{Told, tell, write};
+use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown};
 use crate::commands::blocking::{Need, Owner, Waits};
 use crate::commands::expiry::ExpireWhen;
 use crate::commands::{Command, Done, find, parse_plain};
 use crate::overlay::Overlay;
 use crate::request::Condition;
-use crate::values::{Blob, Locked, Text, Value};
+use crate::values::{Blob, Locked, SessionLock, Text, Value};
 use quorate_base::database::name_of;
 use quorate_base::limits::LISTED_KEY_BYTES_MAX;
-use quorate_base::{Events, Millis, Mutant, Reply, mutant};
+use quorate_base::{Events, Millis, Mutant, Reply, RequestId, mutant};
 
 commands! {
     "lock" "Takes a lock for an owner and some milliseconds, waiting for it if wished, and returns its fencing token." {
@@ -63,6 +67,9 @@ commands! {
 /// The code of the error for a lock that isn't held with the given token.
 pub(crate) const LOST: &str = "LOCKLOST";
 
+/// The option that only gateways give.
+const HOLDER: &str = "HOLDER";
+
 const TAKEN: &[Told] = &[(Events::STRING, "set"), (Events::GENERIC, "expire")];
 const RENEWED: &[Told] = &[(Events::GENERIC, "expire")];
 
@@ -73,9 +80,10 @@ struct Options {
     wait_ms: Option<Millis>,
     /// Whether to release it when the connection ends.
     session: bool,
+    holder: Option<RequestId>,
 }
 
-fn options(a: &mut Args<'_>) -> Result<Options, Reply> {
+fn options(a: &mut Args<'_>, rules: Rules) -> Result<Options, Reply> {
     let mut options = Options::default();
     while let Some(word) = a.word() {
         match word.as_str() {
@@ -85,6 +93,10 @@ fn options(a: &mut Args<'_>) -> Result<Options, Reply> {
                 options.wait_ms = Some(ms);
             }
             "SESSION" => options.session = true,
+            HOLDER if rules >= Rules::LOCK_HOLDERS => {
+                let holder = String::from_utf8_lossy(a.value()?).parse();
+                options.holder = Some(holder.map_err(|_| Reply::syntax())?);
+            }
             _ => return Err(Reply::syntax()),
         }
     }
@@ -93,7 +105,9 @@ fn options(a: &mut Args<'_>) -> Result<Options, Reply> {
 
 /// The options among the arguments of `LOCK`. Those of wrong arguments don't matter: the command will fail.
 fn options_of(args: &[Bytes]) -> Options {
-    let options = args.get(3..).map(|args| options(&mut Args::new("lock", args)));
+    let options = args
+        .get(3..)
+        .map(|args| options(&mut Args::new("lock", args), Rules::NEWEST));
     options.and_then(Result::ok).unwrap_or_default()
 }
 
@@ -117,6 +131,10 @@ fn hold(view: &Overlay<'_>, key: &Bytes, owner: &[u8]) -> Result<Hold, Reply> {
     })
 }
 
+fn holder_of(view: &Overlay<'_>, key: &Bytes) -> Option<RequestId> {
+    view.get(key)?.0.holder()
+}
+
 /// Stores the lock with its token, or with a new one if it has none. Returns the token.
 fn store(
     view: &mut Overlay<'_>,
@@ -124,6 +142,7 @@ fn store(
     owner: &[u8],
     known: Option<u64>,
     until: Option<Millis>,
+    holder: Option<RequestId>,
 ) -> Done {
     let token = match known {
         Some(token) => token,
@@ -133,9 +152,13 @@ fn store(
         owner: Blob::from(owner),
         token,
     };
+    let value = match holder {
+        Some(holder) => Value::SessionLock(Box::new(SessionLock { lock, holder })),
+        None => Value::Locked(Box::new(lock)),
+    };
     let events = if known.is_some() { RENEWED } else { TAKEN };
     tell(view, key, events, |view| {
-        view.put(key, Value::Locked(Box::new(lock)), until);
+        view.put(key, value, until);
     });
     Ok(Reply::Int(i64::try_from(token).unwrap_or(i64::MAX)))
 }
@@ -145,12 +168,12 @@ fn store(
 fn lock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
-    options(a)?;
+    let holder = options(a, view.rules())?.holder;
     let until = lease.absolute(view.now());
     match hold(view, &key, &owner)? {
-        Hold::Nobody => store(view, &key, &owner, None, Some(until)),
+        Hold::Nobody => store(view, &key, &owner, None, Some(until), holder),
         // Never earlier than before, so that an inner call doesn't shorten the lease of an outer one.
-        Hold::Own(token, before) => store(view, &key, &owner, token, before.map(|at| at.max(until))),
+        Hold::Own(token, before) => store(view, &key, &owner, token, before.map(|at| at.max(until)), holder),
         Hold::Other => Ok(Reply::Nil),
     }
 }
@@ -160,9 +183,9 @@ fn renew(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
     let lease = ExpireWhen::parse_positive(a.next()?, false, false, a.name())?;
     let until = lease.absolute(view.now());
-    let owner = renewing(view, &key, owner);
+    let (owner, holder) = (renewing(view, &key, owner), holder_of(view, &key));
     match hold(view, &key, &owner)? {
-        Hold::Own(token, before) => store(view, &key, &owner, token, before.map(|at| at.max(until))),
+        Hold::Own(token, before) => store(view, &key, &owner, token, before.map(|at| at.max(until)), holder),
         Hold::Nobody | Hold::Other => Ok(Reply::Nil),
     }
 }
@@ -179,7 +202,12 @@ fn renewing(view: &Overlay<'_>, key: &Bytes, owner: Bytes) -> Bytes {
 /// `UNLOCK key owner`. Replies whether the owner held the lock.
 fn unlock(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     let (key, owner) = (a.key()?, a.key()?);
-    let is_own = matches!(hold(view, &key, &owner)?, Hold::Own(..));
+    let has_taken = |ended: RequestId| {
+        holder_of(view, &key).is_some_and(|last| last.session == ended.session && last.seq <= ended.seq)
+            || mutant::is(Mutant::ReleaseIgnoresHolder)
+    };
+    let is_own = options(a, view.rules())?.holder.is_none_or(has_taken)
+        && matches!(hold(view, &key, &owner)?, Hold::Own(..));
     if is_own {
         write(view, &key, None, &[]);
     }
@@ -241,18 +269,44 @@ pub(crate) fn waiting(args: &[Bytes]) -> Option<Waits> {
 }
 
 impl Command {
-    /// For `LOCK … SESSION`: the `UNLOCK` to run when the connection ends. It shares no memory with this command.
-    #[must_use]
-    pub fn at_end_of_session(&self) -> Option<Command> {
+    /// The name and the arguments of `LOCK` or `UNLOCK`.
+    fn lock_parts(&self) -> Option<(&'static str, &[Bytes])> {
         let Command::Call(call) = self else { return None };
-        let ("lock", args @ [key, owner, ..]) = call.parts() else {
-            return None;
-        };
-        if !options_of(args).session {
-            return None;
+        Some(call.parts()).filter(|(name, args)| matches!(*name, "lock" | "unlock") && args.len() >= 2)
+    }
+
+    /// For `LOCK` and `UNLOCK`: the key and the owner.
+    #[must_use]
+    pub fn lock_and_owner(&self) -> Option<[&Bytes; 2]> {
+        self.lock_parts().map(|(_, args)| [&args[0], &args[1]])
+    }
+
+    /// Whether this is `LOCK … SESSION`.
+    #[must_use]
+    pub fn locks_for_session(&self) -> bool {
+        matches!(self.lock_parts(), Some(("lock", args)) if options_of(args).session)
+    }
+
+    /// Whether this is a command from [`Command::name_holder`].
+    #[must_use]
+    pub fn names_holder(&self) -> bool {
+        match self.lock_parts() {
+            Some(("lock", args)) => options_of(args).holder.is_some(),
+            other => other.is_some_and(|(_, args)| args.len() > 2),
         }
-        let args = [key, owner].map(|arg| Bytes::copy_from_slice(arg));
-        parse_plain(find(b"unlock")?, &args).ok()
+    }
+
+    /// Makes a `LOCK` store its connection, and an `UNLOCK` release only what that has taken up to this step.
+    pub fn name_holder(&mut self, holder: RequestId) {
+        if let Command::Call(call) = self {
+            call.append([HOLDER.into(), holder.to_string().into()]);
+        }
+    }
+
+    /// `UNLOCK key owner`.
+    #[must_use]
+    pub fn unlock(lock_and_owner: &[Bytes; 2]) -> Option<Command> {
+        parse_plain(find(b"unlock")?, lock_and_owner).ok()
     }
 }
 
@@ -321,6 +375,41 @@ mod tests {
     }
 
     #[test]
+    fn the_end_of_a_connection_releases_only_what_it_has_taken_last() {
+        let keyspace = &mut Keyspace::default();
+        let holder = |session, seq| RequestId { session, seq };
+        let first = token(&ask(
+            keyspace,
+            1,
+            1000,
+            &format!("LOCK l ann 100 SESSION HOLDER {}", holder(1, 5)),
+        ));
+        let again = ask(
+            keyspace,
+            2,
+            1000,
+            &format!("LOCK l ann 100 SESSION HOLDER {}", holder(2, 7)),
+        );
+        assert_eq!(token(&again), first);
+        ask(keyspace, 3, 1000, "LOCKRENEW l ann 200");
+        for (ended, released) in [(holder(1, 9), 0), (holder(2, 6), 0), (holder(2, 8), 1)] {
+            let mut unlock = parsed("UNLOCK l ann");
+            unlock.name_holder(ended);
+            let mut view = Overlay::direct(keyspace, 4, 1000, 1);
+            assert_eq!(unlock.run(&mut view), Reply::Int(released), "{ended}");
+            drop(view.done());
+        }
+        keyspace.rules = Rules::RELEASE_0_4;
+        let early = ask(
+            keyspace,
+            5,
+            1000,
+            &format!("LOCK l ann 100 HOLDER {}", holder(1, 5)),
+        );
+        assert_eq!(early, Reply::syntax());
+    }
+
+    #[test]
     fn only_the_right_token_passes_the_check() {
         let keyspace = &mut Keyspace::default();
         let right = token(&ask(keyspace, 1, 1000, "LOCK l ann 100"));
@@ -350,10 +439,7 @@ mod tests {
         let waits = |text: &str| parsed(text).waits().map(|waits| waits.timeout_ms);
         assert_eq!(waits("LOCK l ann 100 SESSION wait 50"), Some(Some(50)));
         assert_eq!(waits("LOCK l ann 100 WAIT 0"), Some(None));
-        assert_eq!(parsed("LOCK l ann 100").at_end_of_session(), None);
-        assert_eq!(
-            parsed("LOCK l ann 100 session").at_end_of_session(),
-            Some(parsed("UNLOCK l ann"))
-        );
+        assert!(!parsed("LOCK l ann 100").locks_for_session());
+        assert!(parsed("LOCK l ann 100 session").locks_for_session());
     }
 }

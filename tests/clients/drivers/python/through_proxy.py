@@ -6,6 +6,7 @@ import subprocess
 from typing import Any
 
 import redis
+from common import describe
 from with_threads import Driver, main
 
 
@@ -26,9 +27,10 @@ class ThroughProxy(Driver):
         assert self.proxy.wait() == 0
 
     def pipeline(self, commands: list[list[str]], transaction: bool = False) -> object:
-        """The packages report one error for all commands."""
+        """The packages report one error for all commands. So does this, if they share their outcome."""
         replies: Any = super().pipeline(commands, transaction)
-        if isinstance(replies[0], redis.RedisError) and re.search("UNKNOWN|given up", str(replies[0])):
+        has_failed = isinstance(replies[0], redis.RedisError) and re.search("UNKNOWN|given up", str(replies[0]))
+        if has_failed and len({describe(reply).get("id") for reply in replies}) == 1:
             raise replies[0]
         return replies
 

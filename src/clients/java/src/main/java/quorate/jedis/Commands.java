@@ -12,6 +12,17 @@ final class Commands {
         this.bytes = bytes;
     }
 
+    /** Whether the bytes are one command, or one transaction. */
+    static boolean areAtomic(Bytes bytes) {
+        var commands = new Commands(bytes);
+        boolean isInMulti = commands.next().equalsIgnoreCase("MULTI");
+        while (isInMulti && commands.position < bytes.size()) {
+            String name = commands.next();
+            isInMulti = !name.equalsIgnoreCase("EXEC") && !name.equalsIgnoreCase("DISCARD");
+        }
+        return commands.position >= bytes.size();
+    }
+
     long position() {
         return position;
     }

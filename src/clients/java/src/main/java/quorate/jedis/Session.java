@@ -25,6 +25,7 @@ final class Session {
     }
 
     private static final SecureRandom RANDOM = new SecureRandom();
+    private static final int KEPT_BYTES = 1 << 20;
 
     private final Cluster cluster;
     private final String session = HexFormat.of().toHexDigits(RANDOM.nextLong()) + HexFormat.of().toHexDigits(RANDOM.nextLong());
@@ -50,7 +51,16 @@ final class Session {
     private HostAndPort lastNode;
     /** An earlier step of the pending call had a write. Jedis drops its reply if the call fails. */
     private boolean hasWritten;
-    private boolean isUnknown;
+    /** The open step leaves writes of `sent` behind. */
+    private boolean takesPart;
+    /** What TAKES and HOLD have said, until the next DONE. */
+    private boolean nextTakesPart;
+    private byte[] failedState;
+    /** The next step refuses writes because of a failure. Replies are kept until that is over. */
+    private boolean isBehind;
+    private final Bytes kept = new Bytes();
+    /** Null unless the session has ended with an unknown outcome. */
+    private String unknownId;
     private boolean isReady;
     /** `queued` waits for the replies to a handshake that was put off. */
     private volatile boolean isDeferred;
@@ -103,7 +113,7 @@ final class Session {
         try {
             callStart = since;
             long idleSince = System.nanoTime();
-            while (inbox.size() == 0) {
+            while (!hasData()) {
                 requireAlive();
                 if (isBusy()) {
                     advance(allowance(timeoutMillis), true);
@@ -120,6 +130,14 @@ final class Session {
         } finally {
             reader.unlock();
         }
+    }
+
+    /** Only the thread that reads may add to the inbox, so the last replies of a session that has ended get there now. */
+    private boolean hasData() {
+        if (ended != null && kept.size() > 0) {
+            inbox.add(kept.take(kept.size()));
+        }
+        return inbox.size() > 0;
     }
 
     private synchronized boolean isBusy() {
@@ -148,8 +166,8 @@ final class Session {
     }
 
     private synchronized void requireAlive() throws IOException {
-        if (isUnknown) {
-            throw new UnknownOutcomeException(session + "-" + number, ended);
+        if (unknownId != null) {
+            throw new UnknownOutcomeException(unknownId, ended);
         }
         if (ended != null) {
             throw new IOException(ended);
@@ -290,11 +308,14 @@ final class Session {
         }
         switch (frame.kind()) {
             case "DONE" -> endStep(frame);
-            case "PUSH" -> inbox.add(frame.data());
+            case "TAKES" -> nextTakesPart = true;
+            case "HOLD" -> failedState = copy(frame.state());
+            case "PUSH" -> deliver(frame.data());
             case "NODES" -> cluster.learn(clusterId, Link.text(frame.data()));
             case "FAIL" -> giveUp(address + " cannot continue the connection: " + Link.text(frame.data()), false);
             case "END" -> {
-                inbox.add(frame.data());
+                isBehind = false;
+                deliver(frame.data());
                 end(address + " closed the connection; commands without a reply have not run");
             }
             default -> {
@@ -312,10 +333,10 @@ final class Session {
         pending.take(frame.consumed());
         sent -= frame.consumed();
         if (frame.state().hasRemaining()) {
-            state = new byte[frame.state().remaining()];
-            frame.state().get(state);
+            state = copy(frame.state());
         }
-        inbox.add(frame.data());
+        takeOutlook(frame.more() || sent < pending.size() && !isDeferred);
+        deliver(frame.data());
         if (failures > 0) {
             cluster.prefer(address);
         }
@@ -332,7 +353,37 @@ final class Session {
         flush();
     }
 
+    private static byte[] copy(ByteBuffer bytes) {
+        var copy = new byte[bytes.remaining()];
+        bytes.get(copy);
+        return copy;
+    }
+
+    private void takeOutlook(boolean hasMore) {
+        takesPart = nextTakesPart;
+        isBehind = hasMore && failedState != null;
+        if (isBehind) {
+            state = failedState;
+            link.add("BEHIND", ByteBuffer.allocate(0)); // it is sent with the next step
+        }
+        nextTakesPart = false;
+        failedState = null;
+    }
+
+    private void deliver(ByteBuffer data) {
+        if (isBehind && kept.size() + data.remaining() <= KEPT_BYTES) {
+            kept.add(data);
+            return;
+        }
+        if (kept.size() > 0) {
+            inbox.add(kept.take(kept.size()));
+        }
+        inbox.add(data);
+    }
+
     private synchronized void failOver(IOException failure) {
+        nextTakesPart = false;
+        failedState = null;
         if (link != null) {
             link.close();
         }
@@ -369,7 +420,11 @@ final class Session {
             return;
         }
         boolean isWriting = open && Effect.of(pending, sent) == Effect.WRITE;
-        isUnknown = isWriting || hasWritten;
+        if (isWriting || hasWritten) {
+            // The error ends a whole pipeline, so an id has to stand for all of its writes.
+            boolean isPartial = hasWritten || takesPart || sent < pending.size() && !Commands.areAtomic(pending);
+            unknownId = isPartial ? "" : session + "-" + number;
+        }
         end(reason);
         if (isWriting && abandons && clusterId.equals(cluster.id())) {
             var bytes = new byte[sent];

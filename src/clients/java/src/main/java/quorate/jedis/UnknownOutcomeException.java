@@ -15,8 +15,9 @@ public final class UnknownOutcomeException extends JedisException {
     }
 
     /**
-     * The argument for {@code TXN STATUS}, which tells whether the writes were committed. It is empty if a plain client of Jedis has lost
-     * its connection during the COMMIT of {@code runTransaction}.
+     * The argument for {@code TXN STATUS}, which tells whether the writes were committed. It is empty for a pipeline that takes several
+     * commits, of which only the first may have run, and if a plain client has lost its connection during the COMMIT of
+     * {@code runTransaction}.
      */
     public String getId() {
         return id;
