@@ -38,6 +38,9 @@ enum What {
         /// Let this PostgreSQL role emit commands and add rules; may be repeated.
         #[arg(long, value_name = "ROLE")]
         allow: Vec<String>,
+        /// Revoke the rights of roles that the last installation with this option has allowed, and that --allow no longer names.
+        #[arg(long, env = "QUORATE_REVOKE_UNLISTED")]
+        revoke_unlisted: bool,
     },
     /// Print the SQL of the schema `quorate`, for a migration. Needs no database and no cluster.
     Sql {
@@ -135,7 +138,10 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
 async fn set_up(options: &RelayOptions, relay: &Relay, nodes: &Nodes, what: &What) -> Result<String, Error> {
     let client = async || connect(options, nodes, Options::default()).await;
     match what {
-        What::Install { allow } => relay.install(client().await?, allow).await,
+        What::Install {
+            allow,
+            revoke_unlisted,
+        } => relay.install(client().await?, allow, *revoke_unlisted).await,
         What::Sql { allow } => Ok(migration(allow)),
         What::Status => relay.status().await,
         What::Skip { xid } => relay.skip(*xid).await,

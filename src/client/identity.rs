@@ -11,10 +11,12 @@
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::Instant;
 
 use super::decode::Decoder;
 use super::{Credentials, Request, Value};
@@ -39,12 +41,23 @@ pub struct Identity {
     /// The addresses that the program or its user has named.
     given: Vec<String>,
     id: Mutex<Option<String>>,
-    /// Whether another cluster may take its place: see [`Identity::give_up`].
-    is_replaceable: bool,
+    /// Only if another cluster may take its place: see [`Identity::follow_successor`].
+    succession: Option<Mutex<Succession>>,
     /// Whether connections may take the places that a node reserves for operators.
     is_of_operator: bool,
     /// All nodes of the cluster answer `HELLO CLUSTER-ID`.
     all_tell: AtomicBool,
+}
+
+/// What a client has seen since a node of its cluster last took a connection.
+#[derive(Default)]
+struct Succession {
+    /// How long a call of the client lasts at most.
+    call_timeout: Duration,
+    /// When a search first found no node.
+    lost_at: Option<Instant>,
+    /// A cluster at a given address that has replaced this one.
+    successor: Option<String>,
 }
 
 impl Identity {
@@ -56,7 +69,7 @@ impl Identity {
         Identity {
             given: given.to_vec(),
             id: Mutex::default(),
-            is_replaceable: false,
+            succession: None,
             is_of_operator: false,
             all_tell: AtomicBool::new(false),
         }
@@ -82,20 +95,31 @@ impl Identity {
 
     /// For a program that outlives its cluster: that may be recovered under a new id, or its host name moved to a standby. A tool must not
     /// do half of its work in each.
-    pub(super) fn replaceable(given: &[String]) -> Identity {
+    pub(super) fn replaceable(given: &[String], call_timeout: Duration) -> Identity {
         Identity {
-            is_replaceable: true,
+            succession: Some(Mutex::new(Succession {
+                call_timeout,
+                ..Succession::default()
+            })),
             ..Identity::new(given)
         }
     }
 
-    /// Lets the next answer at a given address decide again, if that is allowed. To be called when no node of the cluster can be found.
-    pub(super) fn give_up(&self) -> bool {
-        if self.is_replaceable {
-            *self.id.lock() = None;
+    /// To be called when a search has found no node. Goes on with the cluster that has replaced this one, if there is one.
+    ///
+    /// That waits until all calls have ended that may have reached the old cluster. The new one may have their writes without their
+    /// numbers, so it would run a retry again.
+    pub(super) fn follow_successor(&self) {
+        let Some(mut seen) = self.succession.as_ref().map(Mutex::lock) else {
+            return;
+        };
+        if seen.lost_at.get_or_insert_with(Instant::now).elapsed() >= seen.call_timeout
+            && let Some(successor) = seen.successor.take()
+            && let Some(meant) = self.id.lock().as_mut()
+        {
+            replace(meant, successor);
             self.all_tell.store(false, Ordering::Relaxed);
         }
-        self.is_replaceable
     }
 
     /// The cluster's id, once a node has told it.
@@ -112,28 +136,38 @@ impl Identity {
     pub async fn resumable(&self, address: &str, stream: &mut Stream, proxy: &str) -> io::Result<String> {
         let found = ask(stream, Request::read("HELLO").arg(("RESUMABLE", "PROXY", proxy))).await?;
         let found = found.ok_or_else(|| io::Error::other("it is no node of Quorate 0.4 or later"))?;
-        let Some(meant) = self
-            .id()
-            .filter(|meant| *meant != found && self.is_given(address))
-        else {
+        let Some(meant) = self.other_than(&found).filter(|_| self.is_given(address)) else {
             return self.compare(&found).map(|()| found);
         };
-        if !ask(stream, Request::read("REPLACES").arg(&meant))
-            .await
-            .is_ok_and(|yes| yes.is_some())
-        {
-            return Err(io::Error::other(format!(
-                "{} ({found:.8}, not {meant:.8}). If that is meant to replace it, send it QUORATE BACKUP REPLACES {meant} YES",
-                Identity::FOREIGN
-            )));
-        }
+        require_successor(stream, &found, &meant).await?;
         if let Some(id) = self.id.lock().as_mut().filter(|id| **id == meant) {
-            tracing::warn!(target: crate::LOG_TARGET, "cluster {found} has replaced {meant}");
-            *id = found;
+            replace(id, found);
         }
         Err(io::Error::other(
             "another cluster has replaced the one that was in use",
         ))
+    }
+
+    /// The cluster that is meant, unless it is this one.
+    fn other_than(&self, found: &str) -> Option<String> {
+        self.id().filter(|meant| meant != found)
+    }
+
+    /// Notes a foreign cluster at a given address if it has replaced the one that is meant. Its connection is of no further use then.
+    async fn check_for_successor(&self, stream: &mut Stream, found: &str) -> io::Result<()> {
+        let (Some(succession), Some(meant)) = (&self.succession, self.other_than(found)) else {
+            return Ok(());
+        };
+        // Only a resumable connection answers without a login. A node that refuses one refuses the question too.
+        let refusal = ask(stream, Request::read("HELLO").arg("RESUMABLE")).await.err();
+        if let Some(why) = refusal {
+            return Err(io::Error::other(format!("{}: {why}", foreign(found, &meant))));
+        }
+        require_successor(stream, found, &meant).await?;
+        succession.lock().successor = Some(found.into());
+        Err(io::Error::other(format!(
+            "cluster {found:.8} has replaced {meant:.8}, and will be used once that has been gone for the client's timeout"
+        )))
     }
 
     pub(super) fn is_given(&self, address: &str) -> bool {
@@ -186,6 +220,9 @@ impl Identity {
         if let Some(answer) = self.ask_for_id(stream).await? {
             let mut words = answer.split(' ');
             if let Some(id) = words.next().filter(|id| id.len() == ID_DIGITS) {
+                if is_given {
+                    self.check_for_successor(stream, id).await?;
+                }
                 self.compare(id)?;
                 self.all_tell
                     .fetch_or(words.next() == Some("all"), Ordering::Relaxed);
@@ -213,16 +250,35 @@ impl Identity {
     }
 
     fn compare(&self, found: &str) -> io::Result<()> {
-        let mut id = self.id.lock();
-        let meant = id.get_or_insert_with(|| found.into());
-        if meant == found {
-            return Ok(());
+        let meant = self.id.lock().get_or_insert_with(|| found.into()).clone();
+        if meant != found {
+            return Err(io::Error::other(foreign(found, &meant)));
         }
-        Err(io::Error::other(format!(
-            "{} ({found:.8}, not {meant:.8})",
-            Identity::FOREIGN
-        )))
+        if let Some(mut seen) = self.succession.as_ref().map(Mutex::lock) {
+            (seen.lost_at, seen.successor) = (None, None);
+        }
+        Ok(())
     }
+}
+
+fn foreign(found: &str, meant: &str) -> String {
+    format!("{} ({found:.8}, not {meant:.8})", Identity::FOREIGN)
+}
+
+/// Fails unless the cluster `found` says, on a resumable connection, that it has replaced `meant`.
+async fn require_successor(stream: &mut Stream, found: &str, meant: &str) -> io::Result<()> {
+    match ask(stream, Request::read("REPLACES").arg(meant)).await {
+        Ok(Some(_)) => Ok(()),
+        _ => Err(io::Error::other(format!(
+            "{}. If that is meant to replace it, send it QUORATE BACKUP REPLACES {meant} YES",
+            foreign(found, meant)
+        ))),
+    }
+}
+
+fn replace(meant: &mut String, successor: String) {
+    tracing::warn!(target: crate::LOG_TARGET, "cluster {successor} has replaced {meant}");
+    *meant = successor;
 }
 
 fn no_member() -> io::Error {

@@ -253,7 +253,8 @@ impl Client {
         options: Options,
     ) -> Result<Client> {
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let identity = identity.unwrap_or_else(|| Arc::new(Identity::replaceable(&addresses)));
+        let identity =
+            identity.unwrap_or_else(|| Arc::new(Identity::replaceable(&addresses, options.timeout)));
         Client::begin(Reach::new(network, credentials, identity), addresses, options).await
     }
 

@@ -49,6 +49,15 @@ CREATE TABLE IF NOT EXISTS quorate.progress (
     obstacle text
 );
 
+DO $$
+BEGIN
+    -- With IF NOT EXISTS, each installation would wait for the table's readers, such as pg_dump.
+    IF NOT EXISTS (SELECT FROM pg_attribute WHERE attrelid = 'quorate.progress'::regclass AND attname = 'listed_roles') THEN
+        -- The roles of the last `install --revoke-unlisted` for this name.
+        ALTER TABLE quorate.progress ADD listed_roles text[] NOT NULL DEFAULT '{}';
+    END IF;
+END $$;
+
 -- Commits that a relay passes over. Their rows stay in the outbox.
 CREATE TABLE IF NOT EXISTS quorate.skipped (relay text, era bigint, xid bigint, reason text NOT NULL, PRIMARY KEY (relay, era, xid));
 
@@ -282,6 +291,12 @@ BEGIN
             CREATE OR REPLACE TRIGGER %2$I BEFORE TRUNCATE ON %3$s EXECUTE FUNCTION quorate.on_change(%4$s)',
             trigger_name || '_read', trigger_name || '_send', member.id, arguments);
     END LOOP;
+    -- Other triggers don't fire under session_replication_role = replica, in which logical replication writes.
+    FOR member IN SELECT tgrelid::regclass AS id, tgname FROM pg_trigger
+        WHERE tgrelid IN (SELECT quorate.family("table")) AND tgname IN (trigger_name, trigger_name || '_read', trigger_name || '_send')
+    LOOP
+        EXECUTE format('ALTER TABLE ONLY %s ENABLE ALWAYS TRIGGER %I', member.id, member.tgname);
+    END LOOP;
 END $$;
 
 -- The triggers are the only record of the rules, so these follow their tables through renames, drops and dumps.
@@ -323,6 +338,19 @@ BEGIN
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
 END $$;
 
+-- Undoes allow(). The role's rules stay, or their keys would get stale.
+CREATE OR REPLACE FUNCTION quorate.disallow(role_name text) RETURNS void
+LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF role_name = (SELECT pg_get_userbyid(proowner) FROM pg_proc WHERE oid = 'quorate.send'::regproc) THEN
+        RAISE invalid_parameter_value USING MESSAGE = format('quorate: role %I owns these functions, so it must keep its rights', role_name);
+    END IF;
+    EXECUTE format('REVOKE USAGE ON SCHEMA quorate FROM %1$I; REVOKE ALL ON quorate.rules, quorate.commands, quorate.outbox, quorate.progress,
+            quorate.skipped, quorate.secret FROM %1$I;
+        REVOKE ALL ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
+            quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating FROM %1$I', role_name);
+END $$;
+
 -- A new function is open to all roles, also after a restore without privileges. The relay calls this when it finds them so.
 CREATE OR REPLACE FUNCTION quorate.restrict() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
@@ -330,7 +358,7 @@ BEGIN
     REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret FROM PUBLIC;
     REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change,
         quorate.before_truncate, quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow,
-        quorate.restrict FROM PUBLIC;
+        quorate.disallow, quorate.restrict FROM PUBLIC;
     -- pg_dump reads all tables, so the database's owner must be able to.
     GRANT USAGE ON SCHEMA quorate TO pg_database_owner;
     GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret TO pg_database_owner;

@@ -37,13 +37,31 @@ impl Relay {
         Ok(postgres)
     }
 
-    /// Creates or updates the schema, the ledger and the slot, and lets these roles emit.
-    pub async fn install(&self, client: Client, allow: &[String]) -> Result<String> {
+    /// Creates or updates the schema, the ledger and the slot, and lets these roles emit. With `revokes_unlisted`, they replace those of
+    /// the last such call.
+    pub async fn install(&self, client: Client, allow: &[String], revokes_unlisted: bool) -> Result<String> {
         let name = &self.name;
         self.establish(&Cluster::new(client, name), allow, false).await?;
+        if revokes_unlisted {
+            self.revoke_unlisted(allow).await?;
+        }
         Ok(format!(
             "the relay '{name}' is installed. Run `quorate relay` with the same URL: PostgreSQL keeps its commands and WAL until then"
         ))
+    }
+
+    /// Spares the roles that no list has named, such as those of a migration, and those that another name still lists.
+    async fn revoke_unlisted(&self, allow: &[String]) -> Result<()> {
+        let (name, roles) = (&self.name, allow.iter().map(|role| literal(role)));
+        let listed = format!("ARRAY[{}]::text[]", roles.collect::<Vec<_>>().join(", "));
+        // Granted again, since another installation may have revoked them before this list was stored.
+        let sql = format!(
+            "{BEGIN} SELECT quorate.allow(role_name) FROM unnest({listed}) role_name; \
+             SELECT quorate.disallow(rolname) FROM pg_roles WHERE rolname <> current_user AND rolname <> ALL({listed}) \
+             AND ARRAY(SELECT name FROM quorate.progress WHERE rolname = ANY(listed_roles)) = ARRAY['{name}']; \
+             UPDATE quorate.progress SET listed_roles = {listed} WHERE name = '{name}'; COMMIT"
+        );
+        self.administer().await?.query(&sql).await.map(drop)
     }
 
     /// Accepts the loss after an [`Error::Gap`], and continues with the commits that are left.
@@ -129,6 +147,7 @@ impl Relay {
         // If no commit is older than the slot, all have their exact order, whenever the relay starts.
         let sql = "UPDATE quorate.progress SET is_slot_new = false WHERE name = $1 AND is_slot_new AND NOT EXISTS (TABLE quorate.outbox)";
         postgres.query_with(sql, &self.name.0).await?;
+        enable_rules_for_replicas(postgres).await?;
         let others = postgres.other_names(&self.name).await?;
         if !others.is_empty() {
             tracing::warn!(
@@ -273,6 +292,35 @@ impl Relay {
             name.dead_letters_key()
         ))
     }
+}
+
+/// Makes rules fire under `session_replication_role = replica` that don't: those from before version 0.5, and those of a table that has
+/// had `ENABLE TRIGGER ALL`. Each table has a transaction of its own, since its writers wait for that.
+async fn enable_rules_for_replicas(postgres: &mut Connection) -> Result<()> {
+    let sql = "SELECT format('ALTER TABLE ONLY %s %s', tgrelid::regclass, \
+        string_agg(format('ENABLE ALWAYS TRIGGER %I', tgname), ', ')) FROM pg_trigger \
+        WHERE tgfoid IN ('quorate.on_change'::regproc, 'quorate.before_truncate'::regproc) AND tgenabled = 'O' GROUP BY tgrelid";
+    for table in postgres.rows(sql).await? {
+        let alter = table.text(0);
+        // The error comes back as a row, so that the connection goes on.
+        let attempt = format!(
+            "BEGIN SET LOCAL lock_timeout = '2s'; EXECUTE {}; PERFORM set_config('quorate.refusal', '', true); \
+             EXCEPTION WHEN insufficient_privilege OR lock_not_available THEN PERFORM set_config('quorate.refusal', SQLERRM, true); END",
+            literal(alter)
+        );
+        let sql = format!(
+            "DO {}; SELECT current_setting('quorate.refusal')",
+            literal(&attempt)
+        );
+        let refusal = postgres.query(&sql).await?;
+        if !refusal.text(0).is_empty() {
+            tracing::warn!(
+                "the rules of a table miss what logical replication writes, and can't be updated: {}. As its owner, run: {alter}",
+                refusal.text(0)
+            );
+        }
+    }
+    Ok(())
 }
 
 /// The ledger to go on with after a gap. The note has what was deleted from the outbox. The ledger of a database that this one replaces

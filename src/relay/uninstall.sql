@@ -19,7 +19,7 @@ BEGIN
     DROP FUNCTION quorate.on_change, quorate.before_truncate CASCADE;
     DROP FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.parse_template,
         quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow, quorate.keep_own_relays, quorate.era,
-        quorate.readable, quorate.restrict;
+        quorate.readable, quorate.disallow, quorate.restrict;
     BEGIN
         DROP SCHEMA quorate;
     EXCEPTION WHEN dependent_objects_still_exist THEN

@@ -17,6 +17,7 @@ import psycopg
 import redis
 
 from support.deployed import Command, metric, of_container, of_service, of_unit, overlay, running
+from support.expect import raises
 from support.helm import Helm, Object, container_of
 from support.nodes import Nodes
 from support.pods import PASSWORD, Pods
@@ -102,6 +103,12 @@ def the_chart_installs_and_relays_with_mutual_tls(folder: pathlib.Path, stack: c
             standby.enter_context(running(relays[second], second))
             assert [metric(port, "active", "shop_1") for port in (first, second)] == [1, 0]
         check_delivery(postgres, "shop", client, "web app")
+
+    unlisted = Helm(folder).render(settings=settings, relays={"shop_1": relay | {"allow": []}})["Deployment"]["spec"]["template"]["spec"]
+    succeeds(of_container(unlisted["initContainers"][0], secrets).local(places))
+    with psycopg.connect(host=str(postgres.folder), port=postgres.port, dbname="shop", user="web app") as sql:
+        raises(psycopg.errors.InsufficientPrivilege, "permission denied", lambda: sql.execute("SELECT quorate.receipt()"))
+    succeeds(install)
 
     with postgres.connect() as sql:
         wait_until("the slot is free", lambda: sql.execute("SELECT active FROM pg_replication_slots").fetchone() == (False,))

@@ -6,6 +6,7 @@ QUORATE_BIN=target/debug/quorate DIR/venv/bin/python tests/clients/python_packag
 
 import asyncio
 import contextlib
+import inspect
 import multiprocessing
 import pathlib
 import pickle
@@ -169,6 +170,12 @@ class Package(unittest.TestCase):
                 self.assertEqual([options["username"], options["password"], options["db"]], ["shop", "p@ss,word", 3])
                 self.assertEqual("SSL" in pool.connection_class.__name__, url.startswith("rediss"))
 
+    def test_a_deadline_ends_before_the_cluster_may_forget_a_write(self):
+        for kind in (quorate.Redis, quorate.asyncio.Redis):
+            kind(["a:1"], deadline=599)
+            self.assertRaisesRegex(ValueError, "below 600", kind, ["a:1"], deadline=600)
+            self.assertRaisesRegex(ValueError, "below 600", kind.from_url, "redis://a:1?deadline=inf")
+
     def test_errors_about_urls_show_no_password(self):
         ends = ("@a:1,,b:2", "@a:x", "/x@a:1", "?x@a:1", "#x@a:1", "", "@a:1?node=", "@a:1?deadline=soon", "@[::1")
         for url in [f"redis://shop:{self.key}{end}" for end in ends] + [f"http://:{self.key}@a"]:
@@ -249,6 +256,29 @@ class Package(unittest.TestCase):
                 await pipeline.incr(self.key).execute()
 
         self.assertRaises(redis.ConnectionError, asyncio.run, run())
+
+    def test_no_transaction_runs_on_a_later_connection_than_its_watch(self):
+        """The application gets over a failed read, and redis-py connects again."""
+
+        async def result(reply):
+            return await reply if inspect.isawaitable(reply) else reply
+
+        async def run(client):
+            pipeline = client.pipeline()
+            await result(pipeline.watch(self.key))
+            with self.net.cutting(Place.SILENCE, word="GET", times=1), self.assertRaises(redis.TimeoutError):
+                await result(pipeline.get(self.key))
+            self.cluster.call("SET", self.key, "theirs")
+            await result(pipeline.watch("another"))
+            pipeline.multi()
+            with self.assertRaisesRegex(redis.ConnectionError, "after WATCH"):
+                await result(pipeline.set(self.key, "ours").execute())
+            self.assertEqual(await result(pipeline.get(self.key).execute()), [b"theirs"])
+            await result(getattr(client, "aclose", client.close)())
+
+        for kind in (quorate.Redis, quorate.asyncio.Redis):
+            with self.subTest(kind=kind.__module__):
+                asyncio.run(run(kind(self.net.addresses, socket_timeout=2)))
 
     def test_a_process_settles_its_step_before_it_exits(self):
         program = """if True:

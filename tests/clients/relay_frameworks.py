@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""The packages' emitters and jobs, and the Django example, with PostgreSQL, a relay and real workers. The cases are in framework_cases/.
+"""The packages' emitters and jobs, and the Django cache and example, with PostgreSQL, a relay and real workers. The cases are in framework_cases/.
 
     QUORATE_BIN=target/debug/quorate PYTHONPATH=src/clients/python python tests/clients/relay_frameworks.py [PART_OF_A_NAME…]
 
@@ -13,11 +13,11 @@ import time
 import traceback
 from concurrent.futures import ThreadPoolExecutor
 
-from framework_cases import celery_jobs, emitters, example, node, rq_jobs
+from framework_cases import celery_jobs, django_cache, emitters, example, node, rq_jobs
 from relay_cases.fixture import Case, Fixture, Servers
 
 # The groups run at the same time, each with its own servers.
-GROUPS = ((emitters, celery_jobs, rq_jobs), (node, example))
+GROUPS = ((emitters, django_cache, celery_jobs, rq_jobs), (node, example))
 
 
 def passes(case: Case, servers: Servers) -> bool:

@@ -39,6 +39,11 @@ env:
       secretKeyRef:
         name: {{ quote .values.secret }}
         key: {{ .values.secretKey | default "url" | quote }}
+  {{- if .values.install }}
+  # Not an argument, which an image of 0.4.0 would refuse.
+  - name: QUORATE_REVOKE_UNLISTED
+    value: "true"
+  {{- end }}
   {{- include "quorate.clientVariables" . | trim | nindent 2 }}
 resources: {{- .values.resources | default dict | toYaml | nindent 2 }}
 volumeMounts:

@@ -13,9 +13,9 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Nodes;
+use crate::PAUSE;
 use crate::connection::CONNECTING;
 use crate::error::{Error, Result};
-use crate::{Identity, PAUSE};
 
 impl Nodes {
     /// Tries `open` on all addresses, from the one with the index `first` on, until it succeeds or the deadline passes. Returns the index,
@@ -42,13 +42,9 @@ impl Nodes {
                 Some((_, Err(e))) => return Err(Error::Invalid(e.to_string())),
                 None => {}
             }
+            self.reach.identity.follow_successor();
             if Instant::now() + PAUSE >= deadline {
-                let error = self.nobody();
-                if error.to_string().contains(Identity::FOREIGN) && self.reach.identity.give_up() {
-                    tracing::warn!(target: crate::LOG_TARGET, "{error}. Further requests go to the cluster at the given addresses");
-                    self.failures.lock().clear();
-                }
-                return Err(error);
+                return Err(self.nobody());
             }
             sleep(PAUSE).await;
         }

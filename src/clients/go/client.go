@@ -19,6 +19,7 @@ const Version = "0.5.0"
 type Option func(*cluster)
 
 // WithDeadline sets how long a connection looks for a working node before it gives up. The default is 30 seconds.
+// It must be below ten minutes.
 func WithDeadline(deadline time.Duration) Option {
 	return func(c *cluster) { c.deadline = deadline }
 }

@@ -136,6 +136,28 @@ func TestAPipelineIsRepeatedOnlyIfNoneOfItRan(t *testing.T) {
 	}
 }
 
+func TestAReadThatFailsAfterWatchEndsItsTransaction(t *testing.T) {
+	nodes := nodeOf(t, func(step string) string {
+		if strings.Contains(step, "exec") {
+			t.Error("EXEC was sent")
+		}
+		if strings.Contains(step, "watch") {
+			return frame("DONE", step, "+OK\r\n")
+		}
+		return frame("END", "", "")
+	}, func() {})
+	err := clientAt(t, nodes, redis.Options{}).Watch(t.Context(), func(tx *redis.Tx) error {
+		if tx.Get(t.Context(), "a").Err() == nil {
+			t.Error("the read has succeeded")
+		}
+		_, err := tx.TxPipelined(t.Context(), incrTwice)
+		return err
+	}, "a")
+	if err == nil {
+		t.Error("the transaction has succeeded")
+	}
+}
+
 func TestATransactionNeverLeavesItsWatchBehind(t *testing.T) {
 	var steps atomic.Int32
 	client := clientOf(t, func(string) string { steps.Add(1); return frame("END", "", "+OK\r\n") })

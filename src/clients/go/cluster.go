@@ -30,6 +30,9 @@ func (c *cluster) validate() error {
 	if len(c.given) == 0 {
 		return errors.New(`quorate: the list of nodes is empty; give NewClient at least one "host:port"`)
 	}
+	if c.deadline >= 10*time.Minute {
+		return fmt.Errorf("quorate: the deadline is %v; give WithDeadline one below 10m, after which the cluster may have forgotten a write", c.deadline)
+	}
 	for _, address := range c.given {
 		if _, _, err := net.SplitHostPort(address); err != nil {
 			return fmt.Errorf(`quorate: %v; give NewClient each node as "host:port"`, err)

@@ -122,6 +122,14 @@ func TestAnAbandonedStepHoldsUpOtherClientsAndCloseButNotItsCall(t *testing.T) {
 	}
 }
 
+func TestADeadlineEndsBeforeTheClusterMayForgetAWrite(t *testing.T) {
+	nodes := nodeOf(t, func(step string) string { return frame("DONE", step, ":1\r\n") }, func() {})
+	err := clientAt(t, nodes, redis.Options{}, quorate.WithDeadline(10*time.Minute)).Incr(t.Context(), "a").Err()
+	if err == nil || !strings.Contains(err.Error(), "below 10m") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestNewClientRunsNoCallback(t *testing.T) {
 	clientAt(t, nodeOf(t, silent, func() {}), redis.Options{
 		OnConnect:           func(context.Context, *redis.Conn) error { t.Error("OnConnect"); return nil },

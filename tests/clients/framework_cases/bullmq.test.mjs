@@ -46,6 +46,31 @@ for (const version of [5, 6]) {
     assert.deepEqual([job.id, job.name, job.data], [id, "ship", { order: 17, note: "grüß" }]);
   });
 
+  it("adds no job if its transaction ends before the call does", async (t) => {
+    const queue = newQueue(t, "hasty");
+    const client = await pool.connect();
+    t.after(() => client.release(true));
+    for (const end of ["ROLLBACK", "COMMIT", "ROLLBACK; BEGIN", "ROLLBACK TO before"]) {
+      await client.query("BEGIN; SAVEPOINT before");
+      await Promise.all([assert.rejects(addJob(client, queue, "ship", end), /await addJob/), client.query(end)]);
+      assert.equal((await client.query("COMMIT")).command, "COMMIT");
+    }
+    await catchUp(t);
+    assert.equal(await queue.count(), 0);
+  });
+
+  it("works outside a transaction, also by prepared statements", async (t) => {
+    const queue = newQueue(t, "alone");
+    const client = await pool.connect();
+    t.after(() => client.release(true));
+    const preparing = { query: (text, values) => client.query({ text, values, queryMode: "extended" }) };
+    for (const sql of [client, preparing]) await addJob(sql, queue, "ship", {});
+    await client.query("BEGIN; CREATE TEMPORARY TABLE orders ()");
+    await Promise.all([assert.rejects(addJob(preparing, queue, "ship", {}), /await addJob/), client.query("ROLLBACK")]);
+    await catchUp(t);
+    assert.equal(await queue.count(), 2);
+  });
+
   it("keeps the jobs of a paused queue", async (t) => {
     const queue = newQueue(t, "paused");
     await queue.add("before", {});

@@ -61,6 +61,46 @@ def test_only_allowed_roles_emit_but_all_writers_invalidate(t: Fixture) -> None:
     equal(t.sql("SELECT array_agg(proname) FROM pg_proc WHERE prosecdef AND coalesce(proconfig::text, '') !~ 'search_path'"), None)
 
 
+def test_a_role_that_is_taken_out_of_a_list_loses_its_rights(t: Fixture) -> None:
+    roles = ["stays", "it's gone", "shared", "migrated"]
+    for role in (*roles, "dropped"):
+        t.sql(f'CREATE ROLE "{role}" LOGIN')
+    sessions = {role: t.enter_context(psycopg.connect(t.url, user=role, autocommit=True)) for role in roles}
+
+    def install(*listed: str) -> None:
+        t.run("install", "--revoke-unlisted", *(f"--allow={role}" for role in listed))
+
+    def is_allowed(role: str, statement: str) -> bool:
+        try:
+            return bool(sessions[role].execute(statement))
+        except psycopg.errors.InsufficientPrivilege:
+            return False
+
+    def check(*allowed: str) -> None:
+        for statement in ("SELECT quorate.emit('DEL', 'k')", "TABLE quorate.outbox"):
+            equal(tuple(role for role in roles if is_allowed(role, statement)), allowed)
+
+    t.run("install", "--allow", "migrated")
+    install("stays", "it's gone", "shared", "dropped", "postgres")
+    t.run("install")
+    check(*roles)
+    t.sql('CREATE TABLE users (id int); ALTER TABLE users OWNER TO "it\'s gone"; DROP OWNED BY dropped; DROP ROLE dropped')
+    sessions["it's gone"].execute("SELECT quorate.invalidate('users', 'user:{id}')")
+    t.name += "_second"
+    install("shared")
+    t.name = t.name.removesuffix("_second")
+    install("stays")
+    check("stays", "shared", "migrated")
+    sessions["it's gone"].execute("INSERT INTO users VALUES (1)")
+    equal(t.sql("SELECT command FROM quorate.commands WHERE kind = 'invalidation'"), ["user:1"])
+    t.name += "_second"
+    install()
+    t.sql("SELECT quorate.disallow('migrated')")
+    t.run("install")
+    check("stays")
+    raises(psycopg.DatabaseError, "owns", partial(t.sql, "SELECT quorate.disallow('postgres')"))
+
+
 def test_a_role_that_may_read_everything_can_change_nothing(t: Fixture) -> None:
     t.run("install")
     t.sql("CREATE ROLE reports LOGIN IN ROLE pg_read_all_data")

@@ -164,7 +164,7 @@ def test_each_sslmode_checks_what_it_promises(t: Fixture) -> None:
         both.agree("sslrootcert=system", "trusted CA", since=16, home={ROOT: ours}, SSL_CERT_FILE=str(theirs))
         for mode in ("disable", "require"):
             both.agree("sslrootcert=system", "verify-full", since=16, PGSSLMODE=mode)
-        both.agree("sslmode=verify-full", TLS, psql=REFUSED, says="system's CAs", SSL_CERT_FILE=str(ours))
+        both.agree("sslmode=verify-full", "sslrootcert=system", SSL_CERT_FILE=str(ours))
         both.agree("sslmode=require sslrootcert=missing", "missing", psql=TLS)
         both.agree("sslmode=require", "root.crt", home={ROOT: "garbage"})
         both.agree("sslmode=require sslnegotiation=direct", TLS if both.version >= 17 else "PostgreSQL at", since=17)

@@ -1,11 +1,13 @@
 """Rules that delete keys when rows change."""
 
+import contextlib
 from functools import partial
 
 import psycopg
 
-from relay_cases.fixture import Fixture
+from relay_cases.fixture import Fixture, mentions
 from support.expect import equal, raises
+from support.postgres import Postgres
 from support.wait import wait_until
 
 
@@ -49,6 +51,52 @@ def test_partitions_invalidate(t: Fixture) -> None:
     equal(deleted_by(t, "UPDATE users SET id = 7 WHERE id = 1"), [1, 7])
     equal(deleted_by(t, "TRUNCATE low"), [2])
     equal(deleted_by(t, "TRUNCATE users"), [5, 6, 7])
+
+
+def test_writes_as_a_replica_invalidate(t: Fixture) -> None:
+    t.start()
+    t.sql("CREATE TABLE users (id int) PARTITION BY RANGE (id); CREATE TABLE low PARTITION OF users FOR VALUES FROM (0) TO (5)")
+    t.sql("CREATE TABLE people (id int); CREATE TABLE staff () INHERITS (people)")
+    for _ in range(2):
+        t.sql("SELECT quorate.invalidate('users', 'user:{id}'), quorate.invalidate('people', 'user:{id}')")
+    t.sql("CREATE TABLE high PARTITION OF users DEFAULT; SET session_replication_role = replica")
+    equal(deleted_by(t, "INSERT INTO users VALUES (1), (5); INSERT INTO staff VALUES (7)"), [1, 5, 7])
+    equal(deleted_by(t, "TRUNCATE low, staff"), [1, 7])
+
+
+def test_a_subscriber_invalidates(t: Fixture) -> None:
+    start_with_users(t)
+    publisher = t.enter_context(contextlib.closing(Postgres()))
+    source = t.enter_context(publisher.connect())
+    source.execute("CREATE TABLE users (id int PRIMARY KEY, name text); INSERT INTO users VALUES (1), (2); CREATE PUBLICATION shop FOR TABLE users")
+    t.sql("ALTER TABLE users ADD PRIMARY KEY (id)")
+    for connection, statement, keys, rows in (
+        (t.db, f"CREATE SUBSCRIPTION shop CONNECTION '{publisher.url()}' PUBLICATION shop", [1, 2], [1, 2]),
+        (source, "UPDATE users SET id = 3 WHERE id = 2", [2, 3], [1, 3]),
+        (source, "TRUNCATE users", [1, 3], None),
+    ):
+        t.cache.mset({f"user:{n}": "cached" for n in range(4)})
+        connection.execute(statement)
+        wait_until("the subscriber has the change", lambda rows=rows: t.sql("SELECT array_agg(id ORDER BY id) FROM users") == rows)
+        t.catch_up()
+        equal([n for n in range(4) if not t.cache.exists(f"user:{n}")], keys)
+    t.sql("DROP SUBSCRIPTION shop")
+
+
+def test_install_makes_older_rules_fire_for_replicas_or_says_how(t: Fixture) -> None:
+    t.sql(f"CREATE ROLE installer LOGIN REPLICATION; GRANT CREATE ON DATABASE {t.name} TO installer")
+    t.url = t.postgres.url(t.name, "installer")
+    start_with_users(t)
+    t.sql("CREATE TABLE paused (id int); SELECT quorate.invalidate('paused', 'user:{id}'); ALTER TABLE paused DISABLE TRIGGER ALL")
+    t.sql("ALTER TABLE users ENABLE TRIGGER ALL; SET session_replication_role = replica")  # as version 0.4 leaves them
+    mentions(t.run("install"), "must be owner", "ALTER TABLE ONLY public.users ENABLE ALWAYS TRIGGER", "is installed")
+    t.sql("ALTER TABLE users OWNER TO installer")
+    with (writer := t.connect()).transaction():
+        writer.execute("LOCK users IN ROW EXCLUSIVE MODE")
+        mentions(t.run("install"), "lock timeout", "is installed")
+    t.run("install")
+    equal(deleted_by(t, "INSERT INTO users VALUES (1); INSERT INTO paused VALUES (2)"), [1])
+    equal(deleted_by(t, "TRUNCATE users"), [1])
 
 
 def test_odd_names_and_values_are_only_data(t: Fixture) -> None:

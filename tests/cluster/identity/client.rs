@@ -141,11 +141,46 @@ fn a_user_who_cannot_verify_old_nodes_keeps_to_the_given_addresses() {
     assert_only_asked(&ours.announced);
 }
 
+/// Lets a cluster say that it has replaced the one of `old`.
+fn succeed(old: SocketAddr, new: SocketAddr) {
+    let told = say(old, "HELLO CLUSTER-ID").text().expect("it answers");
+    let id = told.split(' ').next().expect("it has an id");
+    assert!(say(new, &format!("QUORATE BACKUP REPLACES {id} YES")).is_ok());
+}
+
 #[test]
-fn a_client_follows_a_given_address_to_another_cluster_only_when_its_own_is_gone() {
+fn a_foreign_cluster_at_a_given_address_gets_no_command_and_no_password() {
     let (_cluster, other) = another();
     assert!(say(other, ALL_RIGHTS).is_ok());
     let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    ours.assert_works();
+    let foreign = Forward::new(To::Node(other));
+    ours.tunnel.point(To::Node(foreign.address));
+    for _ in 0..3 {
+        ours.assert_unavailable();
+    }
+    eventually("the error says what to do", SOON, || {
+        let error = ours
+            .runtime
+            .block_on(ours.client.get("k"))
+            .expect_err("no cluster");
+        error
+            .to_string()
+            .contains("QUORATE BACKUP REPLACES")
+            .then_some(())
+    });
+    assert!(!foreign.heard().contains("secret"), "{}", foreign.heard());
+    assert_eq!(say(other, "DBSIZE").number(), Some(0));
+    ours.tunnel.point(To::Node(ours.nodes.address(1)));
+    ours.assert_works();
+}
+
+#[test]
+fn a_client_follows_a_given_address_to_a_successor_only_when_its_own_cluster_is_gone() {
+    let (_cluster, other) = another();
+    assert!(say(other, ALL_RIGHTS).is_ok());
+    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    succeed(ours.nodes.address(1), other);
     ours.announced.point(To::Node(ours.nodes.address(1)));
     ours.until_the_address_is_tried();
     ours.tunnel.point(To::Node(other));
@@ -156,6 +191,38 @@ fn a_client_follows_a_given_address_to_another_cluster_only_when_its_own_is_gone
         ours.runtime.block_on(ours.client.set("k", "v")).ok()?;
         (say(other, "DBSIZE").number() == Some(1)).then_some(())
     });
+}
+
+/// A standby may have the write, but never has its number.
+#[test]
+fn a_write_that_may_have_reached_the_old_cluster_is_not_repeated_at_its_successor() {
+    let (_cluster, other) = another();
+    let id = format!("{:032x}", 7);
+    assert!(say(other, &format!("QUORATE BACKUP REPLACES {id} YES")).is_ok());
+    let old = vec![
+        ("CLUSTER-ID", format!("+{id} all\r\n")),
+        ("HELLO", "%0\r\n".into()),
+        ("INCR", String::new()),
+    ];
+    let (tunnel, runtime) = (Forward::new(To::Played(old)), runtime());
+    let options = Options {
+        timeout: Duration::from_secs(5),
+        ..Options::default()
+    };
+    let client = runtime.block_on(Client::connect_with(&[tunnel.address], options));
+    let client = client.expect("it connects");
+    let writer = client.clone();
+    let write = runtime.spawn(async move { writer.incr("n").await });
+    eventually("the write has arrived", SOON, || {
+        tunnel.heard().contains("INCR").then_some(())
+    });
+    tunnel.point(To::Node(other));
+    let outcome = runtime.block_on(write).expect("it doesn't panic");
+    assert!(matches!(outcome, Err(Error::Unknown { .. })), "{outcome:?}");
+    eventually("the successor is used", SOON, || {
+        runtime.block_on(client.set("k", "v")).ok()
+    });
+    assert_eq!(say(other, "EXISTS n").number(), Some(0));
 }
 
 /// Fails if each call spends all its time on the silent address.

@@ -1,7 +1,7 @@
 // Adds BullMQ jobs in a SQL transaction. A twin of the queue builds the job, and emits the script of its own version.
 import { randomUUID } from "node:crypto";
 import { EventEmitter } from "node:events";
-import { Emitter, type ScriptDefinition, type SqlClient } from "./emitter";
+import { type Emitter, LateEmitter, type ScriptDefinition, type SqlClient } from "./emitter";
 import { NotEmittableError } from "./errors";
 
 /** A `Queue` of BullMQ 5 or 6. */
@@ -81,15 +81,16 @@ function checkOptions({ parent, repeat }: JobOptions): void {
 }
 
 /**
- * Like `queue.add(name, data, options)`, but the job is added only if the client's transaction commits. Await it before COMMIT.
+ * Like `queue.add(name, data, options)`, but the job is added only if the client's transaction commits. Rejects if that ends before this call.
  *
  * Resolves to the job's id, which is a random UUID unless the options have a `jobId`.
  */
 export async function addJob<Q extends BullQueue>(client: SqlClient, queue: Q, ...job: Parameters<Q["add"]>): Promise<string> {
   const [name, data, options] = job as [unknown, unknown, JobOptions?];
   const original = queue as unknown as Internals;
-  const emitter = new Emitter(client, { db: databaseOf(original) });
+  const db = databaseOf(original);
   checkOptions({ ...queue.defaultJobOptions, ...options });
+  const emitter = await LateEmitter.begin(client, db);
   const jobId = options?.jobId || randomUUID();
   const twin = twinOf(original, new Connection(emitter, jobId));
   // An `add` of the instance, such as a spy, may be bound to the original.

@@ -1,4 +1,4 @@
-// Tells what commands may do. Only giving up, closing and `commandTimeout` need to know.
+// Tells what commands may do.
 import { READS } from "./reads";
 
 /** What ioredis sends by itself when it connects, subscribes or closes. They are no reads, but write no data. */
@@ -13,8 +13,12 @@ const BLOCKING_WITH = new Map([
 const WORD_BYTES_MAX = 32;
 
 /** `name` is in upper case. */
+export function isOfConnection(name: string): boolean {
+  return OF_CONNECTION.test(name);
+}
+
 function isWrite(name: string): boolean {
-  return !READS.has(name) && !OF_CONNECTION.test(name);
+  return !READS.has(name) && !isOfConnection(name);
 }
 
 /** The offset and the upper-case words of each command. The last one may be cut off. A word that is too long for a keyword is empty. */

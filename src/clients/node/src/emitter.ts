@@ -9,6 +9,16 @@ const EMIT = `SELECT count(quorate.emit_bytes($1::int, VARIADIC ARRAY(
   SELECT decode(word, 'base64') FROM json_array_elements_text(command) word))::text)
 FROM json_array_elements($2::text::json) command`;
 const RECEIPT = "SELECT quorate.receipt($1::int) AS receipt";
+/** The end of a transaction undoes this setting, and so does a rollback to a savepoint. */
+const MARKS = "current_setting('quorate.marks', true)";
+/**
+ * Adds a mark, and tells whether a transaction is open. The two times differ after BEGIN, but also in the extended protocol, which shows as
+ * a cursor without a name. There, only an earlier write proves a transaction.
+ */
+const MARK = `SELECT right(set_config('quorate.marks', concat(${MARKS}, gen_random_uuid()), true), 36) AS mark,
+  pg_current_xact_id_if_assigned() IS NOT NULL
+  OR (now() <> statement_timestamp() AND NOT EXISTS (SELECT FROM pg_cursors WHERE name = '')) AS inside`;
+const EMIT_IF_MARKED = `${EMIT} WHERE strpos(${MARKS}, $3::text) > 0`;
 
 /** A client of node-postgres, or an adapter for another library. `query` resolves to the rows, or to an object with `rows`. */
 export interface SqlClient {
@@ -36,6 +46,11 @@ function encode(name: unknown, args: unknown[], keyPrefix?: string): Words {
   // Flattens arrays, maps and objects, and finds the keys.
   const command = new Command(name.toLowerCase(), args as string[], { keyPrefix });
   return [name.toUpperCase(), ...(command.args as (string | Buffer)[])].map((word) => Buffer.from(word).toString("base64"));
+}
+
+async function firstRow<Row>(query: PromiseLike<unknown>): Promise<Row> {
+  const result = (await query) as Row[] | { rows: Row[] };
+  return (Array.isArray(result) ? result : result.rows)[0];
 }
 
 /** Gets a method for each command. Subclasses say where the commands go. */
@@ -151,8 +166,32 @@ export class Emitter extends Writer {
 
   /** The name of a list in `db`, which `keyPrefix` doesn't apply to. After the commit, BLPOP on it waits until the commands are applied. */
   async receipt(): Promise<string> {
-    type Rows = { receipt: string }[];
-    const result = (await this.#client.query(RECEIPT, [this.#db])) as Rows | { rows: Rows };
-    return (Array.isArray(result) ? result : result.rows)[0].receipt;
+    return (await firstRow<{ receipt: string }>(this.#client.query(RECEIPT, [this.#db]))).receipt;
+  }
+}
+
+/** For `addJob`, whose commands aren't ready when it is called. It emits them in the transaction of that moment, or not at all. */
+export class LateEmitter extends Emitter {
+  readonly #emitIfMarked: (commands: Words[], mark: string) => PromiseLike<unknown>;
+  #mark?: string;
+
+  private constructor(client: SqlClient, db: number) {
+    super(client, { db });
+    this.#emitIfMarked = (commands, mark) => client.query(EMIT_IF_MARKED, [db, JSON.stringify(commands), mark]);
+  }
+
+  /** The query starts before this returns, so it keeps its place before a later COMMIT. */
+  static async begin(client: SqlClient, db: number): Promise<Emitter> {
+    const emitter = new LateEmitter(client, db);
+    const { mark, inside } = await firstRow<{ mark: string; inside: boolean }>(client.query(MARK, []));
+    if (inside) emitter.#mark = mark;
+    return emitter;
+  }
+
+  /** Raises no error in SQL, since the connection may be in another's transaction by now. */
+  protected override async take(commands: Words[]): Promise<void> {
+    if (this.#mark === undefined) return super.take(commands);
+    const { count } = await firstRow<{ count: unknown }>(this.#emitIfMarked(commands, this.#mark));
+    if (Number(count) === 0) throw new Error("the job was not added, since its transaction has ended: await addJob before COMMIT");
   }
 }

@@ -4,13 +4,13 @@ import { AbstractConnector, type Command, Redis, type RedisOptions } from "iored
 import { Cluster, split } from "./cluster";
 import { addConditions } from "./conditions";
 import { CLOSED, UnknownOutcomeError } from "./errors";
+import { Guards } from "./guards";
 import type { Route } from "./link";
 import { Queues } from "./queues";
 import { ResumableSocket } from "./socket";
 import { ReadTimeouts } from "./timeouts";
 import { type TransactionOptions, transact } from "./transaction";
 import { parseUrl } from "./url";
-import { Watches } from "./watches";
 
 export { addJob, type BullQueue } from "./bullmq";
 export { execIf } from "./conditions";
@@ -100,15 +100,17 @@ class Connector extends AbstractConnector {
 export class Quorate extends Redis {
   /** @internal Not #private, which would fail behind a Proxy. */
   private readonly readTimeouts?: ReadTimeouts;
-  /** @internal Not there yet while the constructor of ioredis runs. */
-  private readonly watches?: Watches = new Watches();
+  /** @internal */
+  private readonly guards = new Guards(() => this.stream);
 
   /** @param target The nodes, each as "host:port", or a URL such as "redis://user:password@h1:7001,h2:7002/3". */
   constructor(target: string | readonly string[], settings: QuorateOptions = {}) {
     const [nodes, options] = resolve(target, settings);
     const cluster = new Cluster(nodes);
     const { deadline = 30_000, commandTimeout } = options;
-    if (!(deadline > 0)) throw new RangeError(`deadline is ${deadline}: give a positive number of milliseconds`);
+    if (!(deadline > 0 && deadline < 600_000)) {
+      throw new RangeError(`deadline is ${deadline}: give milliseconds above 0 and below 600000, after which a write may be forgotten`);
+    }
     if (options.sentinels || options.path) throw new TypeError("a Quorate client connects to its nodes: leave out sentinels and path");
     const hasTimeout = typeof commandTimeout === "number" && commandTimeout > 0 && commandTimeout <= TIMER_MS_MAX;
     // An automatic pipeline would make a read wait for the writes beside it.
@@ -120,8 +122,8 @@ export class Quorate extends Redis {
 
   /** @internal */
   override sendCommand(command: Command, pipeline?: Parameters<Redis["sendCommand"]>[1]): unknown {
+    this.guards.take(command, pipeline !== undefined);
     this.readTimeouts?.watch(command, pipeline);
-    this.watches?.note(command, this.stream);
     const result = super.sendCommand(command, pipeline);
     if (command.name === "quit") socketOf(this)?.expectClose(this.options.disconnectTimeout ?? 0);
     return result;

@@ -19,6 +19,7 @@ from ._pool import adapt, call_of_stand_in, no_slot, note_loan, seconds_for_slot
 from ._slots import Slots
 from ._socket import Socket
 from ._url import for_redis_py
+from ._watch import Watch
 
 
 def _dial(kind: Any, options: dict[str, Any], address: str, seconds: float) -> socket.socket:
@@ -40,6 +41,7 @@ class Connection(redis.Connection):
         self._read_timeout, self._own_retry = read_timeout(options), options.get("retry")
         self.waited = 0.0  # for the pool, on behalf of the next request
         self.is_idle = False  # in a pool
+        self.watch = Watch()
         self.take_place: Callable[[], None] | None = None  # of a stand-in
 
     def _connect(self) -> Socket:
@@ -55,12 +57,14 @@ class Connection(redis.Connection):
 
     def send_packed_command(self, command: Any, check_health: bool = True) -> None:
         request = b"".join(command)  # one step for a whole pipeline
+        self.watch.admit(request, self._sock)
         if not self._sock:
             refuse_unwatch(request)
         token = CALL.set(CALL.get() or Call(request, self._read_timeout, self.waited))
         self.waited = 0.0
         try:
             super().send_packed_command([request], check_health)
+            self.watch.note_sent(request, self._sock)
         finally:
             CALL.reset(token)
 

@@ -37,8 +37,8 @@ class Cluster:
         given = [nodes] if isinstance(nodes, str) else list(nodes)
         if not [split(address) for address in given]:
             raise ValueError("nodes is empty: give at least one host:port")
-        if not deadline > 0:
-            raise ValueError(f"deadline is {deadline}: give a positive number of seconds")
+        if not 0 < deadline < 600:
+            raise ValueError(f"deadline is {deadline}: give seconds above 0 and below 600, after which the cluster may have forgotten a write")
         return cls(given, deadline)
 
     def addresses(self) -> list[str]:

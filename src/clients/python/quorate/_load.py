@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, TypeAlias
+from typing import Any, NamedTuple, TypeAlias
 
 import redis.asyncio
 from redis.exceptions import OutOfMemoryError
@@ -27,6 +27,13 @@ SECONDS_MAX = 10 * 365 * 24 * 60 * 60
 
 Loaded: TypeAlias = bytes | str | int | float | None
 Tags: TypeAlias = Iterable[bytes | str]
+
+
+class Uncommitted(NamedTuple):
+    """A loader's result that a rollback would make wrong. Only its own caller gets it."""
+
+    value: bytes
+    on_commit: Callable[[Steps[None]], None]  # takes the steps that store it
 
 
 def millis(name: str, seconds: object) -> int:
@@ -66,6 +73,7 @@ class Reader:
         self._stamp = Stamp()
         self._awaited: bytes | None = None  # the marker in the last reply
         self._marker: bytes | None = None  # ours, while it may be in the key
+        self._is_shared = True
 
     def run(self, load: Callable[[], Any]) -> Steps[Any]:
         value = (yield from self._read_or_share(load)).value
@@ -133,7 +141,7 @@ class Reader:
                 if self._marker:
                     yield from self._release(self._marker, found_nothing=answer is not None and answer.value is None)
             finally:
-                FLIGHTS.end(flight, answer)
+                FLIGHTS.end(flight, answer if self._is_shared else None)
 
     def _wait_or_lease(self, found: bytes | None) -> Steps[Answer | None]:
         """Returns None if the caller has to load the value, with or without the lease."""
@@ -181,11 +189,21 @@ class Reader:
         flight.load = Load(began := tick(), self._marker, time.monotonic() + self._lease / 1000)
         if (loaded := (yield partial(load))) is None:
             return Answer(None, began)
-        value = bytes(self._encoder.encode(loaded))
+        self._is_shared = not isinstance(loaded, Uncommitted)
+        value = bytes(self._encoder.encode(loaded if self._is_shared else loaded.value))
         self._encoder.decode(value)  # what the client can't read must not be stored
         if self._marker and (entry := self._stamp.entry(value)) is not None:
-            yield from self._store(self._marker, entry)
+            yield from self._store(self._marker, entry) if self._is_shared else self._store_later(self._marker, entry, loaded)
         return Answer(value, began)
+
+    def _store_later(self, marker: bytes, entry: bytes, loaded: Uncommitted) -> Steps[None]:
+        """Ends the lease, since nothing reports a rollback. The marker stays, so the commit notices an invalidation like a slow loader."""
+        try:
+            yield ("SET", self._key, marker, "IFEQ", marker, "PX", GRACE_MS)
+        except OutOfMemoryError:
+            return
+        self._marker = None
+        loaded.on_commit(self._store(marker, entry))
 
     def _store(self, marker: bytes, entry: bytes) -> Steps[None]:
         while True:

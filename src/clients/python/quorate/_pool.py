@@ -60,6 +60,7 @@ def no_slot(pool: Any, call: Call) -> redis.RedisError:
 def note_loan(connection: Any, call: Call) -> None:
     real = getattr(connection, "_conn", connection)  # under the client-side cache
     real.waited, real.is_idle = time.monotonic() - call.began, False
+    real.watch.socket = None  # that was the last borrower's
 
 
 def call_of_stand_in(error: redis.TimeoutError) -> Call:

@@ -22,6 +22,7 @@ from ._slots import Slots
 from ._stream import Stream
 from ._transaction import run_transaction_async as run_transaction
 from ._url import for_redis_py
+from ._watch import Watch
 
 __all__ = ["ConnectionPool", "Emitter", "Pipeline", "Redis", "UnknownOutcomeError", "UnmetConditionError", "get_or_load", "run_transaction"]
 
@@ -41,6 +42,7 @@ class _Connection(redis.asyncio.Connection):
         self._cluster = cluster
         self._read_timeout, self._own_retry = read_timeout(options), options.get("retry")
         self.waited = 0.0  # for the pool, on behalf of the next request
+        self.watch = Watch()
         self.take_place: Callable[[], Awaitable[None]] | None = None  # of a stand-in
 
     async def _connect(self) -> None:
@@ -60,6 +62,7 @@ class _Connection(redis.asyncio.Connection):
     async def send_packed_command(self, command: Any, check_health: bool = True) -> None:
         command = command.encode() if isinstance(command, str) else command
         request = command if isinstance(command, bytes) else b"".join(command)
+        self.watch.admit(request, self._writer)
         if not self._writer:
             refuse_unwatch(request)
         token = CALL.set(CALL.get() or Call(request, self._read_timeout, self.waited))
@@ -72,6 +75,7 @@ class _Connection(redis.asyncio.Connection):
             if stream := cast("Stream | None", self._writer):
                 await stream.admit(request)
             await super().send_packed_command([request], False)
+            self.watch.note_sent(request, self._writer)
         except redis.ConnectionError as error:
             _raise_timeout_in(error)
             raise

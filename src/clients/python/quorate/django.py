@@ -11,8 +11,9 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from ._blocking import ConnectionPool, Redis
+from ._django_sql import after_commits, may_have_written, queried_connections
 from ._entries import PREFIX, Stamp, tags_of
-from ._load import LEASE_SECONDS, SECONDS_MAX, Reader, Tags, checked_tags, keep_tags, millis
+from ._load import LEASE_SECONDS, SECONDS_MAX, Reader, Tags, Uncommitted, checked_tags, keep_tags, millis
 from ._steps import Command, perform, run
 from ._url import for_redis_py
 
@@ -129,10 +130,17 @@ class Cache(BaseCache):
         def load() -> bytes:
             return self._dumps(default() if callable(default) else default)
 
+        def load_for_all() -> bytes | Uncommitted:
+            with queried_connections() as queried:
+                value = load()  # also serializes, which evaluates a lazy QuerySet
+            if writers := [connection for connection in queried if may_have_written(connection)]:
+                return Uncommitted(value, lambda store: after_commits(writers, lambda: run(self.client, store)))
+            return value
+
         if (ttl_ms := self._ttl_ms(timeout, names)) == 0:
             hit = self._look_up(name)
             return self._serializer.loads(hit.value if hit and hit.stamp.tags == names else load())
-        return self._serializer.loads(run(self.client, Reader(self.client, name, names, ttl_ms, self._lease_ms).run(load)))
+        return self._serializer.loads(run(self.client, Reader(self.client, name, names, ttl_ms, self._lease_ms).run(load_for_all)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         hit = self._look_up(self.make_and_validate_key(key, version))

@@ -87,12 +87,12 @@ impl Files {
         let certificates = match &file {
             Some(file) => pem(file, "certificate")?,
             None if self.trusts_system() => system_roots()?,
-            // libpq refuses this, but URLs that were written for version 0.3.0 rely on it.
             None if mode == SslMode::VerifyFull => {
-                tracing::warn!(
-                    "trusting the system's CAs, since there is no ~/.postgresql/root.crt. Set sslrootcert to a file, or to system"
-                );
-                system_roots()?
+                return Err(Error::Refused(
+                    "sslmode=verify-full needs the CA's certificate. Name its file with sslrootcert, or put it into \
+                     ~/.postgresql/root.crt. To trust the system's CAs, set sslrootcert=system"
+                        .into(),
+                ));
             }
             None if mode == SslMode::VerifyCa || names_lists => {
                 return Err(Error::Refused(

@@ -95,6 +95,17 @@ final class OutageTest {
         }
     }
 
+    private static void noExecFollowsALostWatch(FakeNode node) {
+        try (var pool = pool(node, "right", Quorate.DEFAULT_DEADLINE); var jedis = pool.getResource()) {
+            jedis.watch("k");
+            node.hangs = true;
+            FakeNode.fails(JedisConnectionException.class, () -> jedis.get("k"));
+            node.hangs = false;
+            FakeNode.fails(JedisConnectionException.class, () -> jedis.multi().exec());
+            FakeNode.equal(node.heard.contains("EXEC"), false);
+        }
+    }
+
     public static void main(String[] args) throws Exception {
         try (var one = new FakeNode(); var two = new FakeNode(); var three = new FakeNode(); var four = new FakeNode()) {
             aConnectionIsDiscardedAfterAnUnknownOutcome(one);
@@ -102,6 +113,7 @@ final class OutageTest {
             FakeNode.background(slow);
             readsFailWhileWritesWait(three);
             noWriteFollowsALateLoginThatFails(four);
+            noExecFollowsALostWatch(four);
             slow.get(1, TimeUnit.MINUTES);
         }
     }

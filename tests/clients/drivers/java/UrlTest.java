@@ -1,3 +1,4 @@
+import java.time.Duration;
 import java.util.List;
 import quorate.jedis.Quorate;
 import redis.clients.jedis.exceptions.JedisConnectionException;
@@ -38,5 +39,7 @@ final class UrlTest {
             hidesPassword(FakeNode.fails(IllegalArgumentException.class, () -> Quorate.builder(url)));
         }
         hidesPassword(FakeNode.fails(IllegalArgumentException.class, () -> Quorate.builder(List.of("redis://:secret@h:1")).build()));
+        var endless = FakeNode.fails(IllegalArgumentException.class, () -> Quorate.builder("redis://h:1", Duration.ofMinutes(10)).build());
+        FakeNode.equal(endless.getMessage().contains("ten minutes"), true);
     }
 }

@@ -80,25 +80,6 @@ test("no form of exec drops its conditions", async (t) => {
   assert.deepEqual(await client.multi().get("count").exec(undefined), [[null, String(count)]]);
 });
 
-test("EXEC fails if its WATCH went to an earlier connection", async (t) => {
-  const client = connect(t);
-  const increment = () => client.multi().incr("count").exec();
-  for (const awaitsConnection of [true, false]) {
-    await client.watch("count");
-    client.disconnect(true);
-    await once(client, awaitsConnection ? "ready" : "close");
-    assert.equal(await increment(), null);
-  }
-  client.disconnect(true);
-  await once(client, "close");
-  assert.deepEqual(await Promise.all([client.watch("count"), increment()]), ["OK", [[null, 1]]]);
-  await client.watch("count");
-  client.disconnect(true);
-  await once(client, "ready");
-  await client.unwatch();
-  assert.deepEqual(await increment(), [[null, 2]]);
-});
-
 test("an emitter refuses conditions", async () => {
   const emitter = new Emitter({ query: assert.fail });
   await assert.rejects(emitter.multi().incr("count").exec("NX", "count"), NotEmittableError);

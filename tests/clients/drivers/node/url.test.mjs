@@ -12,6 +12,12 @@ test("a URL gives the login, the database and TLS", () => {
   assert.deepEqual(optionsOf("rediss://h:1", { tls: { ca: "ours" } }).tls, { ca: "ours" });
 });
 
+test("a deadline ends before the cluster may forget a write", () => {
+  optionsOf(["h:1"], { deadline: 599_999 });
+  assert.throws(() => optionsOf(["h:1"], { deadline: Infinity }), /below 600000/);
+  assert.throws(() => optionsOf("redis://h?deadline=600000"), /below 600000/);
+});
+
 test("further nodes may be in the query", async (t) => {
   const node = await new Mock().start(t);
   const broken = await new Mock().start(t);

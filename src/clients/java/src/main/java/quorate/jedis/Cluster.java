@@ -19,7 +19,7 @@ import redis.clients.jedis.exceptions.JedisConnectionException;
 final class Cluster extends DefaultJedisSocketFactory {
     private static final Pattern ADDRESS = Pattern.compile("\\[?([^\\[\\]/@\\s]+)]?:(\\d{1,5})");
     private static final int DEFAULT_READ_MILLIS = 5000;
-    private static final Duration LONGEST_DEADLINE = Duration.ofDays(365);
+    private static final Duration WRITES_KEPT = Duration.ofMinutes(10);
     private static final ThreadLocal<Socket> OFFERED = new ThreadLocal<>();
 
     private final List<HostAndPort> given;
@@ -37,8 +37,12 @@ final class Cluster extends DefaultJedisSocketFactory {
         if (nodes.isEmpty()) {
             throw new IllegalArgumentException("the list of nodes is empty; give at least one host:port");
         }
+        if (deadline.compareTo(WRITES_KEPT) >= 0) {
+            throw new IllegalArgumentException(
+                    "the deadline is " + deadline + "; give one below ten minutes, after which the cluster may have forgotten a write");
+        }
         this.config = config;
-        deadlineNanos = (deadline.compareTo(LONGEST_DEADLINE) < 0 ? deadline : LONGEST_DEADLINE).toNanos();
+        deadlineNanos = deadline.toNanos();
         socketTimeoutMillis = config.getSocketTimeoutMillis();
         long readNanos = readMillis(socketTimeoutMillis) * 1_000_000L;
         patience = Duration.ofNanos(Math.max(0, readNanos > 0 ? Math.min(readNanos, deadlineNanos) : deadlineNanos));
