@@ -169,6 +169,8 @@ impl Rules {
     /// A lock with `SESSION` knows its connection ([`Value::SessionLock`](crate::values::Value::SessionLock)). Of the same release as
     /// [`Rules::RELEASE_0_5`].
     pub const LOCK_HOLDERS: Rules = Rules::RELEASE_0_5;
+    /// The layout in a record may have pages of `SCAN`. Of the same release as [`Rules::RELEASE_0_5`].
+    pub const RECORDED_PAGES: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.

@@ -9,16 +9,16 @@ use bytes::Bytes;
 
 use crate::{Gather, Plan};
 use quorate_base::{Reply, codec};
-use quorate_machine::{Command, Touches};
+use quorate_machine::{Command, Rules, Touches};
 
 impl Plan {
     /// Adds the layout to the plan of these commands, unless a retry can do without it.
-    pub fn add_layout(&mut self, commands: &[Command], shard_of: impl Fn(&[u8]) -> u16) {
+    pub fn add_layout(&mut self, commands: &[Command], rules: Rules, shard_of: impl Fn(&[u8]) -> u16) {
         let replying = self.work.values().filter(|work| !work.commands.is_empty());
         // A single shard has one reply for each command. Only a computed retry would expect something else.
         let is_plain = replying.count() < 2 && Plan::survives_moves(commands);
-        // The encoding of a `SCAN` lacks what joins its pages.
-        if is_plain || self.gather.iter().any(|one| matches!(one, Gather::Page(..))) {
+        let has_page = || self.gather.iter().any(|one| matches!(one, Gather::Page(..)));
+        if is_plain || rules < Rules::RECORDED_PAGES && has_page() {
             return;
         }
         // Commands without keys lock whole shards, so any key will do for them.
@@ -70,18 +70,27 @@ mod tests {
     use super::*;
     use quorate_machine::commands::parsed;
 
+    fn page(keys: &[u16]) -> Reply {
+        let keys = keys.iter().map(|key| Reply::bulk(key.to_string()));
+        Reply::Array(vec![Reply::bulk("0"), Reply::Array(keys.collect())])
+    }
+
     /// A key's shard is its first digit, and each command replies with the number of its shard.
     fn merged(lines: &str) -> Option<Vec<Reply>> {
-        let commands: Vec<Command> = lines.split("; ").map(parsed).collect();
+        let mut commands: Vec<Command> = lines.split("; ").map(parsed).collect();
+        if let Some(Command::Scan(scan)) = commands.last_mut() {
+            scan.find_shards(|_| 0, |slot| slot % 3);
+        }
         let shard_of = |key: &[u8]| key.first().map_or(0, |digit| u16::from(digit - b'0'));
         let mut plan = Plan::new(&commands, &[], 3, &shard_of).expect("the commands can be split");
-        plan.add_layout(&commands, shard_of);
+        plan.add_layout(&commands, Rules::NEWEST, shard_of);
         let record = plan.work.into_iter().map(|(shard, work)| {
             let replies = work.commands.into_iter().map(|command| match command {
                 Command::RecordedReplies { key, replies } => {
                     assert_eq!(shard_of(&key), shard, "{lines}");
                     Reply::Array(replies)
                 }
+                Command::Scan(_) => page(&[shard]),
                 _ => Reply::Int(shard.into()),
             });
             (shard, replies.collect::<Vec<_>>())
@@ -98,6 +107,10 @@ mod tests {
         assert_eq!(merged("COPY 1a 1b"), Some(vec![Reply::Int(1)]));
         assert_eq!(merged("FLUSHALL"), Some(vec![Reply::ok()]));
         assert_eq!(merged("INCR 1a; DEL 1b 1c"), None);
+        assert_eq!(
+            merged("INCR 1a; SCAN 0"),
+            Some(vec![Reply::Int(1), page(&[0, 1, 2])])
+        );
     }
 
     #[test]

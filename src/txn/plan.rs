@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use quorate_base::limits::WORK_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, Result, mutant};
-use quorate_machine::commands::{Call, Join, ScanCommand, choose_random_key};
+use quorate_machine::commands::{Call, Join, PageJoin, choose_random_key};
 use quorate_machine::{Command, Condition, Options, Terms, Touches, unrecorded};
 
 /// One shard's part of a plan.
@@ -65,7 +65,7 @@ pub enum Gather {
     /// A random key, chosen among one from each shard.
     Drawn(Vec<(u16, usize)>),
     /// A page of `SCAN` from several shards.
-    Page(Box<ScanCommand>, Vec<(u16, usize)>),
+    Page(Box<PageJoin>, Vec<(u16, usize)>),
     /// Array elements, each put at its index of the whole array.
     Scatter {
         len: usize,
@@ -166,7 +166,7 @@ impl Plan {
             return None;
         }
         if let Command::Scan(scan) = command.plain()
-            && let Some(on) = scan.shards()
+            && let Some((on, join)) = scan.shards()
         {
             let parts = on.iter().map(|&shard| {
                 let mut part = command.clone();
@@ -174,7 +174,7 @@ impl Plan {
                 (shard, self.push(shard, part))
             });
             let parts = parts.collect();
-            return Some(Gather::Page(scan.clone(), parts));
+            return Some(Gather::Page(Box::new(join), parts));
         }
         match command.touches() {
             Touches::Shard(shard) => Some(Gather::One(shard, self.push(shard, command.clone()))),
@@ -379,7 +379,7 @@ fn merge_one(gather: &Gather, at: &dyn Fn(&(u16, usize)) -> Reply) -> Reply {
             .find(Reply::is_error)
             .unwrap_or_else(Reply::ok),
         Gather::Drawn(from) => choose_random_key(from.iter().map(at).collect()),
-        Gather::Page(scan, from) => scan.join(from.iter().map(at).collect()),
+        Gather::Page(pages, from) => pages.join(from.iter().map(at).collect()),
         Gather::Concat(from) => {
             let mut all = Vec::new();
             for reply in from.iter().map(at) {

@@ -162,8 +162,8 @@ fn found_after_moves(shards: &Shards, only: Option<&Arc<SlotSet>>) -> Vec<Bytes>
             let mut view = Overlay::new(&shards.0[usize::from(*shard)], 0, 0);
             Command::Scan(Box::new(scan.on(*shard))).run(&mut view)
         };
-        let pages = scan.shards().unwrap_or_default().iter().map(read).collect();
-        let (next, keys) = page(scan.join(pages));
+        let (on, pages) = scan.shards().expect("they were just found");
+        let (next, keys) = page(pages.join(on.iter().map(read).collect()));
         found.extend(keys);
         cursor = next;
         if cursor == 0 {

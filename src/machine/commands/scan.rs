@@ -21,6 +21,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::spread::PageJoin;
 use self::spread::Spread;
 use super::Command;
 use super::args::{Args, parse_i64};

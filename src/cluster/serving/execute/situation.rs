@@ -53,7 +53,9 @@ impl Situation for LiveSituation {
             plan.keep_to(shards);
         }
         if request.id.is_some() && !request.only_reads() && self.rules() >= Rules::RELEASE_0_3 {
-            plan.add_layout(&request.commands, |key| self.planner.ring().shard_of(key));
+            plan.add_layout(&request.commands, self.rules(), |key| {
+                self.planner.ring().shard_of(key)
+            });
         }
         Some(plan)
     }

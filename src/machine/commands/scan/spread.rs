@@ -5,6 +5,8 @@
 //!  a page of each shard that has slots of this part ─▶ keys up to the place at which the first of these pages ends ─▶ the next cursor
 //! ```
 
+use serde::{Deserialize, Serialize};
+
 use super::{PLACES, ScanCommand, cursor};
 use crate::SlotSet;
 use quorate_base::Reply;
@@ -17,6 +19,14 @@ pub(super) struct Spread {
     slots: SlotSet,
     /// The shards that have them.
     shards: Vec<u16>,
+}
+
+/// What it takes to join the shards' pages. Records of numbered requests contain it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PageJoin {
+    slots: SlotSet,
+    /// The cursor to reply after their last key.
+    behind: u64,
 }
 
 impl ScanCommand {
@@ -32,10 +42,12 @@ impl ScanCommand {
         self.spread = Some(Box::new(Spread { slots, shards }));
     }
 
-    /// The shards to scan. `None`: no slots have moved, so the command itself tells the only one.
+    /// The shards to scan, and how to join their pages. `None`: no slots have moved, so the command itself tells the only one.
     #[must_use]
-    pub fn shards(&self) -> Option<&[u16]> {
-        self.spread.as_ref().map(|spread| &spread.shards[..])
+    pub fn shards(&self) -> Option<(&[u16], PageJoin)> {
+        let Spread { slots, shards } = self.spread.as_deref()?;
+        let (slots, behind) = (slots.clone(), self.behind);
+        Some((shards, PageJoin { slots, behind }))
     }
 
     /// The command for one of [`ScanCommand::shards`]. After the shard's last key it replies the cursor 0.
@@ -52,13 +64,12 @@ impl ScanCommand {
             ..*self
         }
     }
+}
 
+impl PageJoin {
     /// Joins the pages of all [`ScanCommand::shards`].
     #[must_use]
     pub fn join(&self, pages: Vec<Reply>) -> Reply {
-        let Some(spread) = &self.spread else {
-            return pages.into_iter().next().unwrap_or(Reply::Nil);
-        };
         let mut read = Vec::with_capacity(pages.len());
         for page in pages {
             match taken_apart(page) {
@@ -77,21 +88,21 @@ impl ScanCommand {
             let is_wanted = |key: &Reply| {
                 let Reply::Bulk(name) = key else { return false };
                 let slot = slot_of_name(name);
-                spread.slots.contains(slot) && is_before_end(slot)
+                self.slots.contains(slot) && is_before_end(slot)
             };
             found.extend(keys.into_iter().filter(is_wanted));
         }
-        let next = end.map_or(self.behind, |end| self.resumed_at(end, &spread.slots));
+        let next = end.map_or(self.behind, |end| self.resumed_at(end));
         Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(found)])
     }
 
     /// The cursor with which the scan goes on after a shard has ended its page at `end`, which may be in a slot of another part.
-    fn resumed_at(&self, end: u64, slots: &SlotSet) -> u64 {
+    fn resumed_at(&self, end: u64) -> u64 {
         let at = u16::try_from(end / PLACES).unwrap_or(SLOTS);
-        if slots.contains(at) {
+        if self.slots.contains(at) {
             return end;
         }
-        let next = slots.iter().find(|&slot| slot > at);
+        let next = self.slots.iter().find(|&slot| slot > at);
         next.map_or(self.behind, |slot| cursor(slot, 0))
     }
 }

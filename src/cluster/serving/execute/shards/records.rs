@@ -176,7 +176,7 @@ impl Records {
         {
             return computed;
         }
-        // The record is that of a single shard, has a `SCAN`, or was made under older rules.
+        // The record is that of a single shard, or was made under older rules.
         if plan.fits(replies) {
             return plan.merge(replies);
         }
