@@ -4,9 +4,8 @@
 //! commands, and their replicas must agree nevertheless.
 //!
 //! Change feeds are registered here too, under names that no user can have, because a user's right to a feed's key depends on its filter.
-//! So is the fact that the cluster is a standby, which takes the right to write from all users. Like any change of the users, that holds on
-//! all nodes when it is acknowledged.
-//! Notes that have to change together with the users are stored in the same way.
+//! So are notes that have to change together with the users, and the fact that the cluster is a standby, which takes the right to write from
+//! all users. Like any change of the users, that holds on all nodes when it is acknowledged.
 
 use std::collections::BTreeMap;
 use std::fmt;

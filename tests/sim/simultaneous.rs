@@ -134,8 +134,8 @@ impl World<'_> {
             }
         });
         for (n, lines) in [
-            "BEGIN; SCRIPT",
-            "BEGIN; TIME",
+            "BEGIN PINNED; SCRIPT",
+            "BEGIN PINNED; TIME",
             "MULTI; SCRIPT; EXEC",
             "MULTI; DEL a b c; TIME; EXEC",
             "SCRIPT",

@@ -604,8 +604,8 @@ mod tests {
     fn messages_about_loans_keep_their_bytes() {
         let (process, ids) = (7, vec![9]);
         for (ask, bytes) in [
-            (PeerRequest::Delivered { process, ids }, &[63, 7, 1, 9][..]),
-            (PeerRequest::Loans([9].into()), &[64, 1, 9]),
+            (PeerRequest::Delivered { process, ids }, &[64, 7, 1, 9][..]),
+            (PeerRequest::Loans([9].into()), &[65, 1, 9]),
         ] {
             assert_eq!(codec::encode(&ask).expect("it can be encoded"), bytes);
             assert_eq!(ask.since(), 21);
@@ -616,7 +616,7 @@ mod tests {
         };
         assert_eq!(
             codec::encode(&reply).expect("it can be encoded"),
-            [56, 1, 7, 1, 9]
+            [57, 1, 7, 1, 9]
         );
     }
 

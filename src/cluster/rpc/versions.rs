@@ -24,8 +24,7 @@ impl PeerRequest {
             PeerRequest::Read(read) => since_of_read(read),
             PeerRequest::Copy(request) => since_of_copy(request),
             PeerRequest::PubSub(request) => since_of_pub_sub(request),
-            PeerRequest::LastEntries => 21,
-            PeerRequest::Delivered { .. } | PeerRequest::Loans(_) => 21,
+            PeerRequest::LastEntries | PeerRequest::Delivered { .. } | PeerRequest::Loans(_) => 21,
             PeerRequest::IsNumberAhead(_)
             | PeerRequest::Turn { .. }
             | PeerRequest::Disputed(_)

@@ -19,9 +19,9 @@
 mod abandon;
 mod cut;
 mod greeting;
-mod receipts;
 mod locks;
 mod outlook;
+mod receipts;
 mod run;
 mod scripts;
 mod state;
