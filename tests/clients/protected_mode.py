@@ -169,7 +169,7 @@ def a_node_joins_only_with_the_current_password(machine: Machine) -> None:
     assert_refused(machine, "doesn't accept this node's password", requirepass="hers")
     assert ask(REMOTE, "AUTH old", "CONFIG SET requirepass new") == "OK"
     # Also after a restart with a config that still has it.
-    machine.node(1, requirepass="old")
+    machine.node(1, "--existing", requirepass="old")
     wait_serves(REMOTE, "AUTH new")
     assert_refused(machine, "doesn't accept this node's password", requirepass="old")
     assert HOSTS[2] not in ask(REMOTE, "AUTH new", "QUORATE NODES")
@@ -182,6 +182,7 @@ def a_node_joins_only_with_the_current_password(machine: Machine) -> None:
 
 def an_open_node_admits_no_node_beyond_loopback(machine: Machine) -> None:
     start_everywhere(machine)
+    start_everywhere(machine, existing="true")
     machine.start("3", f"server --bind {HOSTS[2]} --base-port 7003 --data-dir data3 --join {REMOTE}:{PEER}", protected_mode="no")
     machine.wait_for_log("3", "only with the cluster's credentials")
     machine.stop("3")

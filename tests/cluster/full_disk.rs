@@ -379,7 +379,6 @@ fn fill_and_delete(saves: bool) {
 }
 
 #[test]
-#[ignore = "extended suite"]
 fn an_export_from_full_disks_says_that_it_is_not_of_one_moment() {
     allow_elections();
     if !may_mount("cluster::full_disk::an_export_from_full_disks_says_that_it_is_not_of_one_moment") {

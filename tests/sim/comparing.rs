@@ -33,16 +33,16 @@ const PARTS: &[&str] = &[
     "MULTI; INCR $c; EXEC IFEQ $a 1",
     "WATCH $a; INCR $a; MULTI; INCR $b; EXEC",
     "MULTI STRICT; INCR $c; LPOP $c; EXEC",
-    "BEGIN; INCR $a; INCR $b; COMMIT",
-    "BEGIN; INCR $c; ROLLBACK",
+    "BEGIN PINNED; INCR $a; INCR $b; COMMIT",
+    "BEGIN PINNED; INCR $c; ROLLBACK",
 ];
 /// Parts behind which writes are refused.
 const FAILURES: &[&str] = &[
     "SETRANGE $a 600000000 x",
     "MULTI; INCR $b; SETRANGE $c 600000000 x; EXEC",
-    "BEGIN; INCR $a; LOCKCHECK $b 1; COMMIT",
-    "BEGIN; INCR $a; EVAL return(redis.call('lockcheck',KEYS[1],1)) 1 $b; INCR $c; COMMIT",
-    "BEGIN; INCR $b; KEYS *; ROLLBACK",
+    "BEGIN PINNED; INCR $a; LOCKCHECK $b 1; COMMIT",
+    "BEGIN PINNED; INCR $a; EVAL return(redis.call('lockcheck',KEYS[1],1)) 1 $b; INCR $c; COMMIT",
+    "BEGIN PINNED; INCR $b; KEYS *; ROLLBACK",
 ];
 
 /// The replies with only the codes of errors, whose texts name keys.

@@ -28,12 +28,7 @@ pub(super) async fn quorate(
 ) -> Reply {
     let viewer = |login| Viewer { node, shared, login };
     match args {
-        [sub] if sub.eq_ignore_ascii_case(b"status") => {
-            match serde_json::to_vec(&status::status(node, shared)) {
-                Ok(json) => Reply::bulk(json),
-                Err(e) => Reply::err(format!("ERR {e}")),
-            }
-        }
+        [sub] if sub.eq_ignore_ascii_case(b"status") => status_as_json(node, shared),
         [sub] if sub.eq_ignore_ascii_case(b"digest") => Box::pin(digests(node)).await,
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"slowlog") && rest.len() <= 1 => {
             slow::slowlog(node, &shared.slowlog, rest).await
@@ -88,6 +83,13 @@ pub(super) async fn quorate(
             "ERR QUORATE CALL is not allowed inside MULTI, after QUORATE ONCE, or on a subscribed connection",
         ),
         _ => Reply::err("ERR unknown subcommand or wrong number of arguments for 'quorate'"),
+    }
+}
+
+fn status_as_json(node: &Node, shared: &Shared) -> Reply {
+    match serde_json::to_vec(&status::status(node, shared)) {
+        Ok(json) => Reply::bulk(json),
+        Err(e) => Reply::err(format!("ERR {e}")),
     }
 }
 

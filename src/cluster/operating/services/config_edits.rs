@@ -49,9 +49,9 @@ impl ConfigEdits {
             |name: &&String| !self.has(name, now.get(*name)) || mutant::is(Mutant::ConfigEditRepeated);
         let names = before.keys().chain(now.keys());
         let edited: BTreeSet<String> = names.filter(is_edited).filter(is_new).cloned().collect();
-        // This bounds the note by the size of two configs.
+        // Forgetting old removals bounds the note by the names that configs still have.
         self.0
-            .retain(|name, _| before.contains_key(name) || now.contains_key(name));
+            .retain(|name, value| value.is_some() || before.contains_key(name) || now.contains_key(name));
         self.0
             .extend(edited.iter().map(|name| (name.clone(), now.get(name).cloned())));
         edited
@@ -139,6 +139,6 @@ mod tests {
             assert_eq!(edited.join(" "), expected, "{before} to {now}");
             note = edits.note();
         }
-        assert_eq!(note, r#"{"e":null}"#);
+        assert_eq!(note, r#"{"a":"1","b":"1","c":"1","e":null}"#);
     }
 }
