@@ -17,7 +17,6 @@ use crate::disk::SimDisk;
 use crate::net::{PausedPeers, SimNetwork};
 use crate::process::{Program, Runs};
 use crate::profile::{Profile, Scenario};
-use crate::upgrading::FIRST_RELEASE;
 use crate::world::address;
 
 /// Where wall clocks start: a day in 2026, in milliseconds since 1970.
@@ -117,7 +116,7 @@ impl Host {
             runs: Rc::new(Cell::new(runs)),
             program: Rc::default(),
             removed: Rc::default(),
-            release: Rc::new(Cell::new(if profile.upgrades { FIRST_RELEASE } else { 0 })),
+            release: Rc::new(Cell::new(profile.first_release)),
             disk: SimDisk::new(node, seed),
             offset_ms: Arc::default(),
             drift_ppm: Arc::default(),

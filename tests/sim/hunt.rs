@@ -126,7 +126,7 @@ hunts! {
         taken_place_not_refilled: 0, "counts as a voter";
         new_node_ready_at_once: 0, "a replica is missing";
         claim_ignored: 0, "two clusters serve side by side";
-        old_volume_accepted: 0, REPLACED | "a lost write" | "a quorum lacks an acknowledged write";
+        old_volume_accepted: 12, REPLACED | "an old volume serves" | "a quorum lacks an acknowledged write";
         short_journal_accepted: 3, REPLACED | STALE | "a quorum lacks an acknowledged write";
         positions_forgotten: 3, REPLACED | STALE | "a quorum lacks an acknowledged write";
         claimants_unasked: 4, STALE | "an old volume serves";

@@ -33,7 +33,7 @@ impl World<'_> {
             } else {
                 self.change_members();
             }
-            if self.profile.upgrades {
+            if self.profile.first_release < 0 {
                 self.change_releases();
             }
         }

@@ -41,8 +41,8 @@ pub struct Profile {
     pub newcomers: u64,
     /// When nodes that are away are replaced on others. `None`: long after the run.
     pub replace_after_ms: Option<u64>,
-    /// Whether nodes are upgraded, too (`upgrading.rs`).
-    pub upgrades: bool,
+    /// The release with which the nodes begin, counted from this one. If it is an earlier one, they are upgraded (`upgrading.rs`).
+    pub first_release: i32,
     /// Whether a consumer follows a change feed (`feeds.rs`).
     pub feed: bool,
     /// Whether links may go through a third node. Otherwise a cut link keeps its two nodes apart, as most scenarios need.
@@ -191,7 +191,7 @@ impl Profile {
             founders: u16::try_from(NODES).expect("few nodes"),
             newcomers: 0,
             replace_after_ms: None,
-            upgrades: false,
+            first_release: 0,
             feed: false,
             detours: false,
             scenario: match rng.random_range(0..16) {
@@ -354,9 +354,10 @@ impl Profile {
     }
 
     /// Draws a run in which nodes are upgraded while members change at random.
-    pub fn draw_releases(_: u64, rng: &mut SmallRng) -> Profile {
+    pub fn draw_releases(seed: u64, rng: &mut SmallRng) -> Profile {
         Profile {
-            upgrades: true,
+            // A cluster that the last release never finalized still has the rules of the one before.
+            first_release: if seed % 2 == 1 { -2 } else { -1 },
             clients: 3,
             pace_ms: rng.random_range(300..700),
             ..Profile::draw_members(7, rng)

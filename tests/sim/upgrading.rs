@@ -1,5 +1,5 @@
 //! Nodes restart with the next release or go back, and upgrades are made final, while members change and the usual faults go on. The
-//! cluster begins with the release before this one, so the first upgrade changes what log entries do.
+//! cluster begins with an earlier release, so the first upgrade changes what log entries do.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -17,8 +17,6 @@ use tokio::time::Instant;
 use crate::client::{Client, Sent, command};
 use crate::world::{World, client_address};
 
-/// The release before this one.
-pub const FIRST_RELEASE: i32 = -1;
 /// How long the last upgrade may take after all faults are repaired.
 const FINAL: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(500);
@@ -49,10 +47,12 @@ pub struct Rollout {
 }
 
 impl Rollout {
-    pub const FIRST: Rollout = Rollout {
-        to: FIRST_RELEASE + 1,
-        is_ordered: false,
-    };
+    pub fn after(release: i32) -> Rollout {
+        Rollout {
+            to: release + 1,
+            is_ordered: false,
+        }
+    }
 }
 
 impl World<'_> {
@@ -61,10 +61,7 @@ impl World<'_> {
         let Rollout { to, is_ordered } = self.rollout;
         if self.is_final() {
             self.history.count("upgrades made final beside faults");
-            self.rollout = Rollout {
-                to: to + 1,
-                is_ordered: false,
-            };
+            self.rollout = Rollout::after(to);
             return;
         }
         let (old, new): (Vec<usize>, Vec<usize>) =

@@ -87,9 +87,9 @@ impl World<'_> {
                 .map(|node| Host::new(node, rng.random(), &profile))
                 .collect(),
             history: Rc::new(History::of(profile.lists)),
+            rollout: Rollout::after(profile.first_release),
             profile,
             rng,
-            rollout: Rollout::FIRST,
             stop: Rc::default(),
             question: None,
             ended: Rc::default(),
@@ -271,7 +271,7 @@ impl World<'_> {
         if self.profile.newcomers > 0 {
             self.end_all_plans();
         }
-        if self.profile.upgrades {
+        if self.profile.first_release < 0 {
             self.end_upgrade();
         }
         self.stop_and_check();
