@@ -135,7 +135,8 @@ fn scan_finds_every_key_once() {
     let mut c = connect(1, true);
     let keys: Vec<(String, usize)> = (0..300).map(|i| (format!("scan:{i:03}"), i)).collect();
     let () = c.mset(&keys).expect("MSET");
-    let mut found: Vec<String> = c.scan_match("scan:*").expect("SCAN").collect();
+    let pages = c.scan_match("scan:*").expect("SCAN");
+    let mut found: Vec<String> = pages.collect::<Result<_, _>>().expect("all pages");
     found.sort();
     assert_eq!(found, keys.into_iter().map(|(key, _)| key).collect::<Vec<_>>());
 }

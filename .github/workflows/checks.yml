@@ -22,7 +22,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The comparisons need Debian 12's Redis 7.0.
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       # Tests make network namespaces and mount small disks. `--init` reaps the processes that they kill.
       options: --privileged --init
     steps:
@@ -34,16 +34,22 @@ jobs:
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
       - uses: actions/setup-go@v6
         with:
-          go-version: 1.26.8
+          go-version: 1.27.5
           cache: false
       - uses: actions/setup-node@v6
         with:
-          node-version: 20.20.2
+          node-version: 26.15.1
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-version: 2.9.0-0
-          init-shell: none
-      - run: bash ${{ matrix.script }}
+          environment-name: languages
+          create-args: python=3.15 openjdk=25
+          init-shell: bash
+      - uses: stCarolas/setup-maven@v5
+        with:
+          maven-version: 3.10.3
+      - shell: bash -leo pipefail {0}
+        run: bash ${{ matrix.script }}
       - if: failure() && matrix.script == 'tests/long'
         uses: actions/upload-artifact@v6
         with:

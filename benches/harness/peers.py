@@ -10,7 +10,7 @@ import statistics
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from benches.harness.beside import Client, redis_server
 from benches.harness.cluster import CLIENTS_COMMON, READS, Cluster, Shards, bench_at, free_ports, load
@@ -20,7 +20,6 @@ TIMEOUT_SECONDS = 60
 SYNCING = ("--appendonly", "yes", "--appendfsync", "always")
 LIBC = ctypes.CDLL(None)
 
-T = TypeVar("T")
 Figures = dict[str, float]
 # Passes the connections to each port on to its target.
 Links = Callable[[dict[int, int]], contextlib.AbstractContextManager[None]]
@@ -42,7 +41,7 @@ class Test(NamedTuple):
     pipeline: int = 1
 
     @staticmethod
-    def parse(text: str) -> "Test":
+    def parse(text: str) -> Test:
         """Read TEST:CLIENTS[:PIPELINE]."""
         name, clients, *depth = text.split(":")
         return Test(name, int(clients), int(depth[0]) if depth else 1)
@@ -162,7 +161,7 @@ def measured(binary: str, run: Run, seconds: int, keys: int) -> Figures:
     return figures | {"rate": result["per_second"], "p50_ms": result["p50_us"] / 1e3}
 
 
-def in_order(runs: list[T], turn: int) -> list[T]:
+def in_order[T](runs: list[T], turn: int) -> list[T]:
     """Reverse the order in every other turn, because a server may do better or worse after another one."""
     return runs[::-1] if turn % 2 else runs
 

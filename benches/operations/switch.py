@@ -20,12 +20,11 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterable, Sequence
-from typing import TypeAlias
 
 from benches.harness.cluster import Cluster, free_ports
 
-Reply: TypeAlias = "bytes | int | None | list[Reply]"
-Command: TypeAlias = Sequence[str | int]
+type Reply = bytes | int | None | list[Reply]
+type Command = Sequence[str | int]
 
 # The first slot of each master, and the end.
 BOUNDS = [0, 5461, 10923, 16384]

@@ -53,7 +53,7 @@ impl Connection {
             return Ok(());
         }
         let what = format!("{key} is {found:?}");
-        Err((ErrorKind::ClientError, "WRONG", what).into())
+        Err((ErrorKind::Client, "WRONG", what).into())
     }
 }
 

@@ -8,7 +8,7 @@ import redis
 from redis.sentinel import Sentinel
 
 
-def connect(way: str, ports: list[int]) -> "redis.Redis | redis.RedisCluster":
+def connect(way: str, ports: list[int]) -> redis.Redis | redis.RedisCluster:
     if way == "sentinel":
         client: redis.Redis = Sentinel([("127.0.0.1", port) for port in ports], socket_timeout=5).master_for("mymaster")
         return client

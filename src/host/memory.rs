@@ -59,7 +59,7 @@ pub fn with_stated_limit(look: LookAtMemory, limit: u64) -> LookAtMemory {
 #[cfg(any(test, not(target_os = "linux")))]
 fn without_proc() -> Option<Room> {
     use sysinfo::{ProcessRefreshKind, ProcessesToUpdate, System, get_current_pid};
-    let (mut system, me) = (System::new(), get_current_pid().ok()?);
+    let (mut system, me) = (System::new().ok()?, get_current_pid().ok()?);
     system.refresh_memory();
     let only_memory = ProcessRefreshKind::nothing().with_memory();
     system.refresh_processes_specifics(ProcessesToUpdate::Some(&[me]), false, only_memory);

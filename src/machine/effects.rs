@@ -44,7 +44,7 @@ struct Group {
     steps: Vec<Command>,
 }
 
-fn keys_of(command: &Command) -> smallvec::SmallVec<[&Bytes; 2]> {
+fn keys_of(command: &Command) -> smallvec::SmallVec<&Bytes, 2> {
     match command.touches() {
         Touches::Keys(keys) => keys,
         Touches::Everything | Touches::Shard(_) => smallvec::SmallVec::new(),

@@ -8,7 +8,7 @@ use super::{Batch, Body, Command, Condition, Read, Scope, Shard, Touches};
 use quorate_base::{Millis, Mutant, mutant};
 
 /// Hashes of keys. `None`: all keys.
-type Keys = Option<SmallVec<[u64; 2]>>;
+type Keys = Option<SmallVec<u64, 2>>;
 
 /// The keys that an entry may write or lock, and its time.
 #[derive(Debug, Clone, PartialEq, Eq)]

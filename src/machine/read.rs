@@ -288,7 +288,7 @@ impl Shard {
         }
         let now = now.max(self.time());
         let scope = Scope::Keys(keys.to_vec());
-        self.keyspace().warm(&keys.iter().collect::<SmallVec<[_; 16]>>());
+        self.keyspace().warm(&keys.iter().collect::<SmallVec<_, 16>>());
         if !self.is_decided(&scope, asked) {
             return ReadOutcome::Locked;
         }
@@ -301,7 +301,7 @@ impl Shard {
                 view.drop_expired_fields(key);
             }
         }
-        let there: SmallVec<[_; 2]> = keys.iter().map(|key| view.get(key)).collect();
+        let there: SmallVec<_, 2> = keys.iter().map(|key| view.get(key)).collect();
         let bytes: u64 = there
             .iter()
             .flatten()

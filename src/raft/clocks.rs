@@ -351,7 +351,7 @@ fn median(peers: &BTreeMap<NodeId, Reading>, own: i64) -> Option<i64> {
 
 fn median_by(peers: &BTreeMap<NodeId, Reading>, own: i64, time: impl Fn(&Reading) -> i64) -> Option<i64> {
     let known = peers.values().filter(|peer| peer.at.elapsed() < KNOWN_FOR);
-    let mut all: smallvec::SmallVec<[i64; 8]> = known.map(time).collect();
+    let mut all: smallvec::SmallVec<i64, 8> = known.map(time).collect();
     if all.is_empty() {
         return None;
     }

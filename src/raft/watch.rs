@@ -36,7 +36,7 @@ struct State {
     senders: usize,
     receivers: usize,
     last_id: u64,
-    waiting: SmallVec<[(u64, Waker); 2]>,
+    waiting: SmallVec<(u64, Waker), 2>,
 }
 
 fn wake_all(mut state: MutexGuard<'_, State>) {

@@ -44,7 +44,7 @@ impl Filling {
 
     fn take(&self) -> io::Result<()> {
         let less = |left: u64| left.checked_sub(1);
-        match self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, less) {
+        match self.left.try_update(Ordering::SeqCst, Ordering::SeqCst, less) {
             Ok(_) => Ok(()),
             Err(_) => {
                 self.refused.fetch_add(1, Ordering::SeqCst);

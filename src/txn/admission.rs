@@ -32,7 +32,7 @@ impl Entry {
 
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    lanes: KeyTable<Lane, SmallVec<[TxnId; 1]>>,
+    lanes: KeyTable<Lane, SmallVec<TxnId, 1>>,
     /// Transactions in these queues, running or not, with the number of queues in which they are not first.
     blocked: BTreeMap<TxnId, usize>,
     /// The next entry that has to run alone, and all that arrived after it.

@@ -146,7 +146,7 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         // One with conditions may be the check of a batch that has its keys already.
         return id.is_none() && conditions.is_empty();
     }
-    let watched: Option<SmallVec<[&Bytes; 16]>> = conditions.iter().map(Condition::key).collect();
+    let watched: Option<SmallVec<&Bytes, 16>> = conditions.iter().map(Condition::key).collect();
     let Some(mut keys) = watched else { return false };
     for command in commands {
         if let Touches::Keys(more) = command.touches() {

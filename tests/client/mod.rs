@@ -1,6 +1,5 @@
 //! The client library, and guarantees that need a whole cluster: exactly-once execution across failovers, expiry by replicated time,
 //! equal replicas.
-#![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod conditions;
 mod contended;

@@ -5,11 +5,6 @@
 //! `QUORATE_TEST_LOCKS=10000` the test of locks (`cluster/fencing.rs`).
 //! When a test fails, it prints the last lines of each node's log.
 
-#![expect(
-    clippy::panic,
-    reason = "a test fails by panicking; the message says more than an assertion would"
-)]
-
 mod abandoned;
 mod applications;
 mod archive_status;

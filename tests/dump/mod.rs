@@ -2,7 +2,6 @@
 //! corrupt payloads; exports of all data; backups; files that Redis has saved, and `quorate import`.
 //! Tests that use a `redis-server` are skipped where there is none.
 #![allow(clippy::disallowed_methods)] // Clocks: this is no simulation.
-#![expect(clippy::panic, reason = "a test fails by panicking")]
 
 mod backup;
 mod exporting;

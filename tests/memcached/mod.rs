@@ -1,6 +1,5 @@
 //! Memcached clients on a real cluster: the replies recorded from memcached 1.6, keys that Redis clients use as well, malformed and
 //! oversized requests, and acknowledged writes while nodes are killed.
-#![expect(clippy::panic, reason = "a test fails by panicking")]
 #![expect(
     clippy::format_collect,
     clippy::format_push_string,

@@ -30,8 +30,6 @@
 //!
 //! Not covered: disks that fail or lose writes (`power_loss.rs`), nodes that send false data, clusters of more than five nodes.
 
-#![expect(clippy::panic, reason = "a test fails by panicking")]
-
 mod bank;
 mod changes;
 mod counters;

@@ -16,7 +16,6 @@
 //! ```
 //!
 //! `tests/txn_sim` simulates transactions without Raft, disks and sockets, a thousand times faster.
-#![expect(clippy::panic, reason = "a test fails by panicking")]
 #![allow(unexpected_cfgs, reason = "tokio declares `tokio_unstable`")]
 
 mod abandoned;

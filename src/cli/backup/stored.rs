@@ -151,7 +151,7 @@ impl<'a> Summing<'a> {
     pub fn check(mut self, facts: &FileFacts) -> io::Result<()> {
         let mut buffer = vec![0; READ_BYTES];
         while self.read(&mut buffer)? > 0 {}
-        if format!("{:x}", self.sum.finalize()) != facts.sha256 {
+        if hex::encode(self.sum.finalize()) != facts.sha256 {
             return Err(io::Error::other("checksum mismatch: the file is corrupt"));
         }
         Ok(())

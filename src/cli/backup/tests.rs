@@ -32,7 +32,7 @@ fn manifest(cluster: &str, day: u64) -> Manifest {
         files: vec![FileFacts {
             name: SHARD.into(),
             bytes: KEYS.len() as u64,
-            sha256: format!("{:x}", Sha256::digest(KEYS)),
+            sha256: hex::encode(Sha256::digest(KEYS)),
             contents: Contents::default(),
             ahead_ms: 0,
         }],

@@ -81,7 +81,7 @@ impl ShardWriter {
         let facts = FileFacts {
             name: self.name,
             bytes: self.bytes,
-            sha256: format!("{:x}", self.sum.finalize()),
+            sha256: hex::encode(self.sum.finalize()),
             contents: Contents::default(),
             ahead_ms: 0,
         };

@@ -89,7 +89,7 @@ impl Client {
         let _ = self
             .inner
             .current
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next);
         self.inner
             .idle
             .lock()

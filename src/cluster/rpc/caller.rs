@@ -46,7 +46,7 @@ struct State {
 
 /// Those for whom a request is sent. A batch has several, and work in the background has none.
 #[derive(Clone, Default)]
-pub(crate) struct Callers(pub SmallVec<[Caller; 1]>);
+pub(crate) struct Callers(pub SmallVec<Caller, 1>);
 
 impl Caller {
     /// Notes that the client sends no more. Its requests go on.
@@ -91,7 +91,7 @@ impl Caller {
 
 impl From<Caller> for Callers {
     fn from(caller: Caller) -> Callers {
-        Callers(SmallVec::from_buf([caller]))
+        Callers(SmallVec::from([caller]))
     }
 }
 

@@ -135,9 +135,8 @@ impl Router {
     /// Which coordinator should run a transaction over `shards`. See [`nearest`].
     pub(crate) fn nearest_coordinator(&self, shards: impl Iterator<Item = u16>, pick: usize) -> u16 {
         let count = self.inner.map.get().coordinators();
-        let coordinators: SmallVec<[_; 8]> =
-            (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
-        let shards: SmallVec<[_; 8]> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
+        let coordinators: SmallVec<_, 8> = (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
+        let shards: SmallVec<_, 8> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
         u16::try_from(nearest(&coordinators, &shards, self.inner.me, pick)).unwrap_or(0)
     }
 

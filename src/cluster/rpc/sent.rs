@@ -53,7 +53,7 @@ const NOTED_FROM: Duration = Duration::from_millis(1);
 
 /// What was sent for a connection's current command, or for a batch.
 #[derive(Default)]
-pub struct SentLog(Mutex<SmallVec<[Sent; 1]>>);
+pub struct SentLog(Mutex<SmallVec<Sent, 1>>);
 
 impl SentLog {
     pub(crate) fn note(&self, sent: Sent) {

@@ -29,7 +29,7 @@ impl HybridClock {
         let next = |last: Micros| if last > limit { wall } else { wall.max(last + 1) };
         let (Ok(last) | Err(last)) = self
             .latest
-            .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(next(last)));
+            .try_update(Ordering::SeqCst, Ordering::SeqCst, |last| Some(next(last)));
         next(last)
     }
 

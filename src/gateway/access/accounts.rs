@@ -144,6 +144,7 @@ enum Proof {
 
 /// The user of a connection.
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Login {
     pub account: Arc<Account>,
     /// The version of the users that the account is from.

@@ -1,6 +1,5 @@
 //! A user: its passwords and selectors, and the rules that change them (`ACL SETUSER`).
 
-use std::fmt::Write;
 use std::hint::black_box;
 
 use bytes::Bytes;
@@ -46,12 +45,7 @@ impl std::fmt::Debug for User {
 /// The hash of a password, as Redis stores it.
 #[must_use]
 pub(crate) fn hashed(password: &[u8]) -> Bytes {
-    let mut hex = String::with_capacity(HASH_DIGITS);
-    for byte in Sha256::digest(password) {
-        // Writing to a string does not fail.
-        let _ = write!(hex, "{byte:02x}");
-    }
-    hex.into()
+    hex::encode(Sha256::digest(password)).into()
 }
 
 fn hash_of(digits: &[u8]) -> Result<Bytes, RuleError> {

@@ -83,7 +83,7 @@ impl Item {
 pub(crate) struct Burst {
     pub items: Vec<Item>,
     /// Where each command is counted, or `None` if it was refused or is counted elsewhere.
-    pub places: SmallVec<[Option<StatsSlot>; 16]>,
+    pub places: SmallVec<Option<StatsSlot>, 16>,
     /// For each `EXEC` among `places`, where its commands are counted.
     pub queued: VecDeque<Vec<Option<StatsSlot>>>,
     pub audited: Pending,

@@ -288,4 +288,4 @@ pub(super) struct OnShard {
     pub is_write: bool,
 }
 
-type OnShards = smallvec::SmallVec<[OnShard; 1]>;
+type OnShards = smallvec::SmallVec<OnShard, 1>;

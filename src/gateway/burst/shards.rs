@@ -50,7 +50,7 @@ impl Part {
 impl Running<'_> {
     /// Runs the commands. Those that are not answered stay among the items.
     pub(super) async fn run_on_shards(&mut self, step: &[OnShard]) {
-        let mut by_shard: SmallVec<[(u16, Vec<Command>); 1]> = SmallVec::new();
+        let mut by_shard: SmallVec<(u16, Vec<Command>), 1> = SmallVec::new();
         for one in step {
             let Item::Run(command) = std::mem::replace(&mut self.items[one.at], Item::Ready(Reply::Nil))
             else {

@@ -1,6 +1,5 @@
 //! `DEBUG`: the subcommands that the tests of client libraries use. Enabled by `debug_commands = true` in the config file.
 
-use std::fmt::Write;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,7 +67,7 @@ pub(super) async fn debug(
             for name in keys {
                 let key = key_in(state.database, name);
                 digests.push(match value_digest(node, &key).await {
-                    Ok(digest) => Reply::Simple(hex(digest).into()),
+                    Ok(digest) => Reply::Simple(hex::encode(digest).into()),
                     Err(reply) => reply,
                 });
             }
@@ -155,14 +154,6 @@ async fn object(node: &Node, key: &Bytes) -> Reply {
 
 type Sum = [u8; 20];
 
-fn hex(sum: Sum) -> String {
-    sum.iter().fold(String::with_capacity(40), |mut text, byte| {
-        // Writing to a string does not fail.
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
-}
-
 /// Combines two digests so that their order doesn't matter.
 fn add(sum: &mut Sum, more: &[u8]) {
     sum.iter_mut().zip(more).for_each(|(a, b)| *a ^= b);
@@ -225,5 +216,5 @@ async fn whole_digest(node: &Node) -> Reply {
             }
         }
     }
-    Reply::Simple(hex(sum).into())
+    Reply::Simple(hex::encode(sum).into())
 }

@@ -54,7 +54,7 @@ impl Call {
 
     /// The keys among the arguments; none if the arguments are wrong.
     #[must_use]
-    pub fn keys(&self) -> SmallVec<[&Bytes; 2]> {
+    pub fn keys(&self) -> SmallVec<&Bytes, 2> {
         self.spec.keys.among(&self.args)
     }
 

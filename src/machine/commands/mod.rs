@@ -56,7 +56,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub use args::{fits, parse_f64, parse_i64, shown};
 pub use blocking::{Need, Waits};
@@ -249,7 +249,7 @@ pub enum Command {
 /// Which keys, and so which shards, a command needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Touches<'a> {
-    Keys(SmallVec<[&'a Bytes; 2]>),
+    Keys(SmallVec<&'a Bytes, 2>),
     /// Every key of every shard.
     Everything,
     /// Every key of the shard with this number, which a cursor determines.
@@ -281,7 +281,7 @@ impl Command {
             | C::Loan { key, .. }
             | C::Publish { key, .. }
             | C::Set(SetCommand { key, .. })
-            | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(smallvec![key]),
+            | C::Expire(ExpireCommand { key, .. }) => Touches::Keys(SmallVec::from([key])),
             C::MGet { keys }
             | C::Del { keys }
             | C::Exists { keys }
@@ -289,7 +289,7 @@ impl Command {
             | C::Fetch { keys } => Touches::Keys(keys.iter().collect()),
             C::MSet { pairs } | C::MSetNx { pairs } => Touches::Keys(pairs.iter().map(|(k, _)| k).collect()),
             C::Rename { from, to, .. } | C::Copy(CopyCommand { from, to, .. }) | C::Move { from, to } => {
-                Touches::Keys(smallvec![from, to])
+                Touches::Keys(SmallVec::from([from, to]))
             }
             C::Within { command, .. } => command.touches(),
             C::Call(call) | C::Page(call) => Touches::Keys(call.keys()),

@@ -314,7 +314,7 @@ fn stored(args: &[Bytes]) -> Option<&Bytes> {
 }
 
 /// The key to sort, and the destination key if there is one.
-pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<&Bytes, 2> {
     args.first().into_iter().chain(stored(args)).collect()
 }
 

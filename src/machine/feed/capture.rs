@@ -90,7 +90,7 @@ impl Keyspace {
             .iter()
             .map(|(key, held)| Compared::new(key, held, self.state(key), true));
         self.describe(
-            &mut keys.collect::<SmallVec<[_; 2]>>(),
+            &mut keys.collect::<SmallVec<_, 2>>(),
             self.open.time,
             cause,
             &mut changes,

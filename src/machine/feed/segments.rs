@@ -22,7 +22,7 @@ pub struct RankedChanges {
 }
 
 /// The keys that a segment may write and a feed wants, with their states before it.
-pub(crate) struct Before(SmallVec<[(Bytes, Held); 2]>);
+pub(crate) struct Before(SmallVec<(Bytes, Held), 2>);
 
 /// A key as feeds see it, even if it has expired.
 fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {
@@ -35,7 +35,7 @@ fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {
 
 impl Before {
     pub(crate) fn of(commands: &[Command], view: &Overlay<'_>) -> Before {
-        let mut keys = SmallVec::<[&Bytes; 2]>::new();
+        let mut keys = SmallVec::<&Bytes, 2>::new();
         for command in commands.iter().filter(|command| command.is_write()) {
             if let Touches::Keys(more) = command.touches() {
                 keys.extend(more.into_iter().filter(|key| view.base().queues.want(key)));
@@ -71,7 +71,7 @@ impl RankedChanges {
         let keys = before.0.iter().map(|(key, held)| {
             Compared::new(key, held, state(view, key), view.writes.keys.contains_key(key))
         });
-        let mut keys: SmallVec<[_; 2]> = keys.collect();
+        let mut keys: SmallVec<_, 2> = keys.collect();
         view.base()
             .describe(&mut keys, view.now(), None, &mut self.changes);
         self.changes.extend(view.base().messages_in(commands));

@@ -19,7 +19,7 @@ const KEYS_MIN: usize = 4;
 /// More keys would displace each other from the cache.
 const KEYS_MAX: usize = 16 << 10;
 
-type Some64<T> = SmallVec<[T; 64]>;
+type Some64<T> = SmallVec<T, 64>;
 
 impl Keyspace {
     pub(crate) fn warm(&self, keys: &[&Bytes]) {

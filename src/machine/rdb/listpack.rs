@@ -1,7 +1,7 @@
 //! Listpacks, the packed format of Redis 7: each element has its type and length in front, and behind it the length of
 //! the whole entry, for readers that go backwards.
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::Refused;
 use super::packing::{COUNTED_MAX, END, Element, Items, Packing, integer, sized};
@@ -12,7 +12,7 @@ const HEAD_BYTES: usize = 6;
 
 /// Encodes an entry's length for readers that go backwards: groups of seven bits, the highest first, all but the first
 /// with the top bit set.
-fn backward(len: usize) -> SmallVec<[u8; 5]> {
+fn backward(len: usize) -> SmallVec<u8, 5> {
     // Redis's limits: above 127 they are one lower than what would fit.
     let groups = match len {
         0..=127 => 1,
@@ -21,7 +21,7 @@ fn backward(len: usize) -> SmallVec<[u8; 5]> {
         2_097_151..268_435_455 => 4,
         _ => 5,
     };
-    let mut all: SmallVec<[u8; 5]> = smallvec![];
+    let mut all: SmallVec<u8, 5> = SmallVec::new();
     for group in (0..groups).rev() {
         let bits = (len >> (7 * group)) as u8 & 0x7f;
         all.push(if all.is_empty() { bits } else { bits | 0x80 });

@@ -14,7 +14,7 @@ use crate::read::Read;
 use crate::request::{Body, Condition, Request};
 use quorate_base::AttemptId;
 
-type Keys<'a> = SmallVec<[&'a Bytes; 64]>;
+type Keys<'a> = SmallVec<&'a Bytes, 64>;
 
 fn touched<'a>(commands: &'a [Command], all: &mut Keys<'a>) {
     for command in commands {

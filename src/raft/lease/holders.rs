@@ -161,7 +161,7 @@ impl Holders {
         vote: Vote,
         index: u64,
     ) {
-        let lacking: SmallVec<[(NodeId, Instant); 2]> = {
+        let lacking: SmallVec<(NodeId, Instant), 2> = {
             let holders = self.by_node.borrow();
             let lacking = holders
                 .iter()

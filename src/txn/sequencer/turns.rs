@@ -35,7 +35,7 @@ pub enum Holder {
 }
 
 /// The hashes of keys. `None`: all keys.
-type Keys = Option<SmallVec<[u64; 4]>>;
+type Keys = Option<SmallVec<u64, 4>>;
 
 struct Turn {
     holder: Holder,

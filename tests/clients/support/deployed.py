@@ -23,7 +23,7 @@ class Command(NamedTuple):
     words: list[str]
     variables: dict[str, str]
 
-    def local(self, places: dict[str, object]) -> "Command":
+    def local(self, places: dict[str, object]) -> Command:
         """Replaces addresses and paths with those of this machine."""
         pattern = re.compile("|".join(map(re.escape, places)))
 

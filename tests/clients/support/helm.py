@@ -59,7 +59,7 @@ def discovery() -> dict[str, Object]:
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
-    server: "Helm"
+    server: Helm
 
     def do_GET(self) -> None:
         page = self.server.pages.get(self.path.partition("?")[0])

@@ -1,10 +1,8 @@
 """Installs npm packages, for the scripts in tests/clients that test node.js libraries."""
 
 import os
-import pathlib
 import shutil
 import subprocess
-import sys
 
 TIMEOUT_SECONDS = 300
 # npm would wait five minutes for a stalled request before it tries again, and would ask the registry even for what it has cached.
@@ -12,11 +10,9 @@ FETCHING = ["--prefer-offline", "--fetch-timeout=30000", "--fetch-retries=5", "-
 
 
 def install(folder, *packages):
-    """Installs packages into a folder. Returns the path of `node` and its environment. Node may be on the PATH or beside python."""
-    near = pathlib.Path(sys.executable).parent
-    paths = os.environ["PATH"] + os.pathsep + str(near)
-    npm, node = (shutil.which(name, path=paths) for name in ("npm", "node"))
-    env = dict(os.environ, PATH=paths)
+    """Installs packages into a folder. Returns the path of `node` and its environment."""
+    npm, node = shutil.which("npm"), shutil.which("node")
+    env = dict(os.environ)
     command = [npm, "install", "--no-audit", "--no-fund", "--ignore-scripts", "--loglevel=error", *FETCHING, *packages]
     subprocess.run(command, cwd=folder, env=env, check=True, timeout=TIMEOUT_SECONDS)
     return node, env

@@ -36,7 +36,7 @@ def public_temporary_folder() -> pathlib.Path:
 class Postgres:
     """Trusts all users on loopback. Doesn't sync unless `settings` say so, which loses nothing when only the server crashes."""
 
-    def __init__(self, primary: "Postgres | None" = None, **settings: str) -> None:
+    def __init__(self, primary: Postgres | None = None, **settings: str) -> None:
         """With `primary`, this is a standby of that server."""
         self.owner: dict[str, Any] = {}
         if os.geteuid() == 0:  # PostgreSQL refuses to run as root

@@ -53,7 +53,7 @@ fn proxy(variables: Variables<'_>) -> Option<Matcher> {
         Matcher::builder()
             .https(address)
             .no(direct.replace("*.", "."))
-            .build()
+            .build_lossy()
     })
 }
 

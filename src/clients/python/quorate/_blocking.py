@@ -206,7 +206,7 @@ class Redis(redis.Redis):
             single.connect()
 
     @classmethod
-    def from_url(cls, url: str, **options: Any) -> "Redis":
+    def from_url(cls, url: str, **options: Any) -> Redis:
         """Also takes `redis://h1:7001,h2:7002/0` and `redis://h1:7001/0?node=h2:7002`, and `deadline` in the query or as an option."""
         url, options = for_redis_py(url, options)
         return cast(Redis, super().from_url(url, **options))

@@ -33,7 +33,7 @@ class Cluster:
     preferred: str | None = field(default=None, compare=False)  # where new connections begin
 
     @classmethod
-    def checked(cls, nodes: Iterable[str], deadline: float) -> "Cluster":
+    def checked(cls, nodes: Iterable[str], deadline: float) -> Cluster:
         given = [nodes] if isinstance(nodes, str) else list(nodes)
         if not [split(address) for address in given]:
             raise ValueError("nodes is empty: give at least one host:port")

@@ -1,15 +1,12 @@
 """Pipelines whose EXEC takes conditions."""
 
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Self
 
 import redis.asyncio
 from redis.typing import EncodableT, KeyT
 
 from ._errors import UnmetConditionError
 from ._wire import message
-
-if TYPE_CHECKING:
-    from typing import Self
 
 MULTI, EXEC = message(b"MULTI"), message(b"EXEC")
 TAKES_VALUE = {"NX": False, "XX": False, "IFEQ": True, "IFNE": True}
@@ -38,7 +35,7 @@ class _Requirements:
     explicit_transaction: bool
     command_stack: Any
 
-    def require(self, test: Literal["NX", "XX", "IFEQ", "IFNE"], key: KeyT, value: EncodableT | None = None) -> "Self":
+    def require(self, test: Literal["NX", "XX", "IFEQ", "IFNE"], key: KeyT, value: EncodableT | None = None) -> Self:
         """Makes the next `execute` raise `UnmetConditionError` and write nothing, unless this holds at its commit.
 
         NX: the key is absent. XX: it exists. IFEQ: it is a string with this value. IFNE: it is absent, or a string with another value.

@@ -4,7 +4,7 @@ import base64
 import hashlib
 import json
 from collections.abc import Generator
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, Self
 
 import redis
 from redis._parsers.encoders import Encoder
@@ -12,9 +12,6 @@ from redis.commands import AsyncCoreCommands, AsyncRedisModuleCommands, CoreComm
 
 from ._emittable import check
 from ._sql import Parameters, async_runner, runner
-
-if TYPE_CHECKING:
-    from typing import Self  # new in Python 3.11
 
 Command = list[bytes]
 
@@ -91,7 +88,7 @@ class _Commands(_Writer, RedisModuleCommands, CoreCommands):
         """Only remembers the text, so that `evalsha` can emit it."""
         return self._remember(script)
 
-    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> "Pipeline":
+    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> Pipeline:
         """Its commands take one SQL statement. They are atomic whatever `transaction` says."""
         return Pipeline(self)
 
@@ -103,7 +100,7 @@ class _AsyncCommands(_Writer, AsyncRedisModuleCommands, AsyncCoreCommands):  # t
         """Only remembers the text, so that `evalsha` can emit it."""
         return self._remember(script)
 
-    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> "AsyncPipeline":
+    def pipeline(self, transaction: bool = True, shard_hint: object = None) -> AsyncPipeline:
         """Its commands take one SQL statement. They are atomic whatever `transaction` says."""
         return AsyncPipeline(self)
 
@@ -117,7 +114,7 @@ class _Pipeline(_Writer):
     def _encode(self, args: tuple[Any, ...]) -> Command:
         return self._parent._encode(args)
 
-    def _emit(self, commands: list[Command]) -> "Self":
+    def _emit(self, commands: list[Command]) -> Self:
         self.command_stack += commands
         return self
 
@@ -144,7 +141,7 @@ class Pipeline(_Pipeline, _Commands):
     def reset(self) -> Any:
         self._take()
 
-    def __enter__(self) -> "Self":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *error: object) -> None:
@@ -160,13 +157,13 @@ class AsyncPipeline(_Pipeline, _AsyncCommands):  # type: ignore[misc]
     async def reset(self) -> Any:
         self._take()
 
-    async def __aenter__(self) -> "Self":
+    async def __aenter__(self) -> Self:
         return self
 
     async def __aexit__(self, *error: object) -> None:
         self._take()
 
-    def __await__(self) -> Generator[Any, None, "Self"]:
+    def __await__(self) -> Generator[Any, None, Self]:
         """As in redis-py, where a script awaits the command that it has queued."""
         yield from ()
         return self

@@ -8,7 +8,7 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, NamedTuple
 
 import redis.asyncio
 from redis.exceptions import OutOfMemoryError
@@ -25,8 +25,8 @@ FOLLOW_SECONDS = 1.0  # a caller that waits for a flight reads the key this ofte
 LEASE_SECONDS = 10
 SECONDS_MAX = 10 * 365 * 24 * 60 * 60
 
-Loaded: TypeAlias = bytes | str | int | float | None
-Tags: TypeAlias = Iterable[bytes | str]
+type Loaded = bytes | str | int | float | None
+type Tags = Iterable[bytes | str]
 
 
 class Uncommitted(NamedTuple):

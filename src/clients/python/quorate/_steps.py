@@ -5,12 +5,10 @@ import concurrent.futures
 import time
 from collections.abc import Callable, Generator
 from dataclasses import dataclass
-from typing import Any, TypeAlias, TypeVar
+from typing import Any
 
 import redis.asyncio
 from redis.client import NEVER_DECODE
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -19,9 +17,9 @@ class Wait:
     future: Any = None  # ends the wait early
 
 
-Command: TypeAlias = tuple[bytes | str | int, ...]
-Step: TypeAlias = Command | list[Command] | Wait | Callable[[], Any]  # a list is sent as a pipeline
-Steps: TypeAlias = Generator[Step, Any, T]
+type Command = tuple[bytes | str | int, ...]
+type Step = Command | list[Command] | Wait | Callable[[], Any]  # a list is sent as a pipeline
+type Steps[T] = Generator[Step, Any, T]
 
 
 def _send(target: Any, command: Command) -> Any:

@@ -25,7 +25,7 @@ def _dial_in_thread(tls: ssl.SSLContext | None, address: str, seconds: float) ->
 class _Link(asyncio.Protocol):
     """One TCP connection. Its events count only while it is the stream's current one."""
 
-    def __init__(self, stream: "Stream") -> None:
+    def __init__(self, stream: Stream) -> None:
         self._stream = stream
         self._tcp: asyncio.BaseTransport | None = None
 
@@ -143,7 +143,7 @@ class Stream(asyncio.ReadTransport):
                 raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
                 for option, value in self._keepalive.items():
                     raw.setsockopt(socket.IPPROTO_TCP, option, value)
-        except asyncio.TimeoutError:  # noqa: UP041, since it is no alias in Python 3.10
+        except TimeoutError:
             return self.fail(TimeoutError(f"no connection within {SILENCE_SECONDS:g} s"))
         except Exception as error:  # noqa: BLE001, since nobody awaits this task: the session reports it
             return self.fail(error)

@@ -12,7 +12,7 @@ import re
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
-from typing import Any, NoReturn, TypeVar
+from typing import Any, NoReturn
 
 import redis.asyncio
 from redis.exceptions import ClusterDownError, TryAgainError
@@ -20,8 +20,6 @@ from redis.exceptions import ClusterDownError, TryAgainError
 from ._errors import UnknownOutcomeError
 from ._socket import Socket
 from ._stream import Stream
-
-T = TypeVar("T")
 
 TRIES = 100
 CONFLICTS_WITHOUT_PAUSE = 10  # the server gives turns to a connection that loses repeatedly
@@ -56,7 +54,7 @@ class _AsyncPool(_Pool):
 
 
 class _NoRetry:
-    def call_with_retry(self, call: Callable[[], T], *_: object, **__: object) -> T:
+    def call_with_retry[T](self, call: Callable[[], T], *_: object, **__: object) -> T:
         return call()
 
 
@@ -204,7 +202,7 @@ class _BlockingAttempt(_Attempt):
             self.ask("ROLLBACK")
             self.ask("BEGIN")
 
-    def run(self, client: redis.Redis, function: Callable[[redis.Redis], T]) -> T:
+    def run[T](self, client: redis.Redis, function: Callable[[redis.Redis], T]) -> T:
         pool: Any = _Pool(self, client.connection_pool)
         handle = _Client(connection_pool=pool)
         handle.response_callbacks = client.response_callbacks
@@ -255,7 +253,7 @@ class _Client(redis.Redis):
         return _Pipeline(self.connection_pool, self.response_callbacks, False, shard_hint)
 
 
-def run_transaction(client: redis.Redis, function: Callable[[redis.Redis], T], *, tries: int = TRIES) -> T:
+def run_transaction[T](client: redis.Redis, function: Callable[[redis.Redis], T], *, tries: int = TRIES) -> T:
     """Calls `function` with a client whose commands form one transaction, commits that, and returns the function's result.
 
     `client` is a `quorate.Redis` or a plain `redis.Redis`.
@@ -338,7 +336,7 @@ class _AsyncAttempt(_Attempt):
             await self.ask("ROLLBACK")
             await self.ask("BEGIN")
 
-    async def run(self, client: redis.asyncio.Redis, function: Callable[[redis.asyncio.Redis], Awaitable[T]]) -> T:
+    async def run[T](self, client: redis.asyncio.Redis, function: Callable[[redis.asyncio.Redis], Awaitable[T]]) -> T:
         pool: Any = _AsyncPool(self, client.connection_pool)
         handle = _AsyncClient(connection_pool=pool)
         handle.response_callbacks = client.response_callbacks
@@ -389,7 +387,7 @@ class _AsyncClient(redis.asyncio.Redis):
         return _AsyncPipeline(self.connection_pool, self.response_callbacks, False, shard_hint)
 
 
-async def run_transaction_async(client: redis.asyncio.Redis, function: Callable[[redis.asyncio.Redis], Awaitable[T]], *, tries: int = TRIES) -> T:
+async def run_transaction_async[T](client: redis.asyncio.Redis, function: Callable[[redis.asyncio.Redis], Awaitable[T]], *, tries: int = TRIES) -> T:
     """As `quorate.run_transaction`. A task that is cancelled closes its connection, which rolls back unless COMMIT was sent already."""
     if isinstance(client, redis.Redis):
         raise TypeError("this client is not for asyncio: use quorate.run_transaction")

@@ -26,7 +26,6 @@ from ._watch import Watch
 
 __all__ = ["ConnectionPool", "Emitter", "Pipeline", "Redis", "UnknownOutcomeError", "UnmetConditionError", "get_or_load", "run_transaction"]
 
-_timeout: Any = vars(redis.asyncio.connection)["async_timeout"]  # `asyncio.timeout`, or its backport for Python 3.10
 _LOCK_GRACE_SECONDS = 0.02  # lets a connection report its own timeout, which has the cause
 
 
@@ -172,9 +171,9 @@ class ConnectionPool(redis.asyncio.ConnectionPool):
         try:
             if call.end == math.inf or self._slots.is_alone():
                 return await get()
-            async with _timeout(call.end - time.monotonic() + _LOCK_GRACE_SECONDS):
+            async with asyncio.timeout(call.end - time.monotonic() + _LOCK_GRACE_SECONDS):
                 return await get()
-        except asyncio.TimeoutError:  # noqa: UP041, since it is no alias in Python 3.10
+        except TimeoutError:
             raise redis.TimeoutError(f"no connection within {call.timeout:g} s") from None
         except redis.ConnectionError as error:
             _raise_timeout_in(error)
@@ -185,7 +184,7 @@ class ConnectionPool(redis.asyncio.ConnectionPool):
         if slots.take(self.max_connections, granted.set):
             return
         try:
-            async with _timeout(seconds_for_slot(self, call)):
+            async with asyncio.timeout(seconds_for_slot(self, call)):
                 await granted.wait()
         except BaseException as error:
             slots.withdraw(granted.set)
@@ -207,7 +206,7 @@ class Redis(redis.asyncio.Redis):
         adapt(self.connection_pool, nodes, deadline, ConnectionPool)
 
     @classmethod
-    def from_url(cls, url: str, *args: Any, **options: Any) -> "Redis":
+    def from_url(cls, url: str, *args: Any, **options: Any) -> Redis:
         """As `quorate.Redis.from_url`."""
         url, options = for_redis_py(url, options)
         return cast(Redis, super().from_url(url, *args, **options))

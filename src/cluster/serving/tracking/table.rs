@@ -49,7 +49,7 @@ struct Client {
 #[derive(Debug)]
 struct Entry {
     /// Clients that may have cached the key, each with the time of its last read.
-    clients: SmallVec<[(u64, u64); 1]>,
+    clients: SmallVec<(u64, u64), 1>,
     /// Distinguishes it from earlier entries of the same key.
     number: u64,
     /// The source knows that it has to report writes of this key.
@@ -196,7 +196,7 @@ impl Table {
             given_up.remove(key);
         }
         let entry = Entry {
-            clients: SmallVec::from_slice(&[(id, self.moment)]),
+            clients: SmallVec::from([(id, self.moment)]),
             number: self.moment,
             registered: false,
         };

@@ -474,7 +474,7 @@ fn stored(args: &[Bytes]) -> Option<&Bytes> {
     to
 }
 
-pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<&Bytes, 2> {
     args.first().into_iter().chain(stored(args)).collect()
 }
 

@@ -105,7 +105,7 @@ fn entry(words: [u64; 4], side: u8, rest: &[u8]) -> Vec<u8> {
 
 impl Loan {
     /// One entry for each element.
-    fn entries(&self, id: u64, now: Millis) -> SmallVec<[Vec<u8>; 1]> {
+    fn entries(&self, id: u64, now: Millis) -> SmallVec<Vec<u8>, 1> {
         let of = |(element, score): &(Bytes, f64)| {
             let words = [id, now, self.expires.unwrap_or(0), score.to_bits()];
             entry(words, self.side as u8, element)

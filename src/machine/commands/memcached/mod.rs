@@ -21,7 +21,7 @@ mod store;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 pub use delta::{Delta, NOT_A_NUMBER};
 pub use look::Look;
@@ -111,25 +111,25 @@ impl Word {
 
 impl Memcached {
     #[must_use]
-    pub fn keys(&self) -> SmallVec<[&Bytes; 2]> {
+    pub fn keys(&self) -> SmallVec<&Bytes, 2> {
         match self {
             Memcached::Get { keys, .. } => keys.iter().collect(),
             Memcached::Look(Look { key, .. })
             | Memcached::Store(Store { key, .. })
             | Memcached::Delete(Delete { key, .. })
             | Memcached::Delta(Delta { key, .. })
-            | Memcached::Touch { key, .. } => smallvec![key],
+            | Memcached::Touch { key, .. } => SmallVec::from([key]),
         }
     }
 
-    pub(crate) fn keys_mut(&mut self) -> SmallVec<[&mut Bytes; 2]> {
+    pub(crate) fn keys_mut(&mut self) -> SmallVec<&mut Bytes, 2> {
         match self {
             Memcached::Get { keys, .. } => keys.iter_mut().collect(),
             Memcached::Look(Look { key, .. })
             | Memcached::Store(Store { key, .. })
             | Memcached::Delete(Delete { key, .. })
             | Memcached::Delta(Delta { key, .. })
-            | Memcached::Touch { key, .. } => smallvec![key],
+            | Memcached::Touch { key, .. } => SmallVec::from([key]),
         }
     }
 

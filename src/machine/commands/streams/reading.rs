@@ -239,7 +239,7 @@ pub fn has_block_option(spec: &Spec, args: &[Bytes]) -> bool {
 }
 
 /// The keys among the arguments; none if the arguments are wrong.
-pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<&Bytes, 2> {
     parts(args).map_or_else(SmallVec::new, |(_, keys, _)| keys.iter().collect())
 }
 

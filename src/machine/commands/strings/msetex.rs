@@ -26,7 +26,7 @@ commands! {
 }
 
 /// The keys among the arguments; none if the arguments are wrong.
-pub(crate) fn keys(args: &[Bytes]) -> SmallVec<[&Bytes; 2]> {
+pub(crate) fn keys(args: &[Bytes]) -> SmallVec<&Bytes, 2> {
     let pairs = pairs(&mut Args::new("msetex", args)).unwrap_or_default();
     pairs.into_iter().map(|(key, _)| key).collect()
 }

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use crate::commands::parse_i64;
 
-type Found<'a> = SmallVec<[&'a Bytes; 2]>;
+type Found<'a> = SmallVec<&'a Bytes, 2>;
 
 /// The keys of a command.
 #[derive(Debug, Clone, Copy)]

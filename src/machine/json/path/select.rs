@@ -2,7 +2,7 @@
 
 use std::cmp::Ordering;
 
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use super::pattern::Patterns;
 use super::{Comparison, Filter, Path, Step, Term};
@@ -12,7 +12,7 @@ use quorate_base::Reply;
 /// The steps for keeping a selected value. They limit the memory of a selection.
 const KEEP_STEPS: usize = 8;
 
-pub(crate) type Selected<'a> = SmallVec<[Element<'a>; 1]>;
+pub(crate) type Selected<'a> = SmallVec<Element<'a>, 1>;
 
 impl Path {
     /// The values that the path selects, in Redis's order.
@@ -54,7 +54,7 @@ impl<'a, 'w> Selection<'a, 'w> {
     }
 
     fn follow(&mut self, steps: &'a [Step], from: Element<'a>) -> Result<Selected<'a>, Reply> {
-        let mut selected: Selected<'a> = smallvec![from];
+        let mut selected: Selected<'a> = SmallVec::from([from]);
         for step in steps {
             if selected.is_empty() {
                 break;
@@ -158,7 +158,7 @@ impl<'a, 'w> Selection<'a, 'w> {
         match term {
             Term::Current(steps) => self.follow(steps, current),
             Term::Root(steps) => self.follow(steps, self.root),
-            Term::Literal(literal) => Ok(smallvec![literal.root()]),
+            Term::Literal(literal) => Ok(SmallVec::from([literal.root()])),
         }
     }
 

@@ -118,7 +118,7 @@ impl Fetcher {
         fetched: &mut ByKey,
     ) -> Vec<(u16, Vec<Bytes>)> {
         let ring = self.planner.ring();
-        let mut placed: SmallVec<[_; 4]> = keys.iter().map(|key| (ring.shard_of(key), key)).collect();
+        let mut placed: SmallVec<_, 4> = keys.iter().map(|key| (ring.shard_of(key), key)).collect();
         placed.sort_by_key(|(shard, _)| *shard);
         let of_shard = |placed: &[(u16, &Bytes)]| {
             let (shard, mut keys) = (placed[0].0, Vec::new());
