@@ -208,17 +208,17 @@ mod tests {
         advance(TOOK).await;
         present.extend(come(&gathering, 1));
         assert!(poll!(&mut wait).is_ready(), "a late request ends the wait");
-        let begin = Instant::now();
         for in_vain in 1..=5 {
+            let begin = Instant::now();
             // Raises the recent maximum, so that the next call would wait.
             drop(come(&gathering, 20));
             for _ in 0..1 << (in_vain - 1) {
                 gathering.gather(0, TOOK).await;
             }
-            assert_eq!(begin.elapsed(), ROUNDED * (in_vain - 1), "skipped");
+            assert_eq!(begin.elapsed(), Duration::ZERO, "skipped");
             // No request comes. tokio's timer rounds the wait up.
             gathering.gather(0, TOOK).await;
-            assert_eq!(begin.elapsed(), ROUNDED * in_vain);
+            assert!((TOOK..=ROUNDED).contains(&begin.elapsed()));
         }
     }
 

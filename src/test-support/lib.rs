@@ -43,12 +43,8 @@ pub fn repository() -> &'static Path {
 
 /// The program `quorate` that Cargo has built for the running test.
 pub fn program() -> PathBuf {
-    // Older versions of Cargo don't set the variable at run time. They put tests into `deps/`, which is beside the program.
-    let beside_deps = || {
-        let test = std::env::current_exe().expect("this test has a path");
-        test.parent()
-            .expect("it is in a folder")
-            .with_file_name("quorate")
-    };
-    std::env::var_os("CARGO_BIN_EXE_quorate").map_or_else(beside_deps, PathBuf::from)
+    let program = std::env::var_os("CARGO_BIN_EXE_quorate");
+    program
+        .expect("Cargo sets CARGO_BIN_EXE_quorate when it runs a test")
+        .into()
 }

@@ -391,6 +391,12 @@ fn an_export_from_full_disks_says_that_it_is_not_of_one_moment() {
         small.fill(node);
     }
     small.wait_for(true, &NODES);
+    // Uses up the journal's preallocated segments, in which the shards could still agree on a moment.
+    let (mut client, long_key) = (small.nodes().client(1), "k".repeat(256 << 10));
+    eventually("even deletions are refused", NOTICED, || {
+        let reply = client.call(&["DEL", &long_key]).expect("it answers");
+        matches!(reply, Reply::Error(why) if why.starts_with("MISCONF ")).then_some(())
+    });
     let ran = small.nodes().command(&["export", &file]);
     assert!(
         ran.code == Some(3) && ran.err.contains("parts of transactions"),

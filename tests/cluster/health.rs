@@ -308,6 +308,8 @@ fn after_all_clocks_were_a_year_ahead_status_names_the_way_out_and_it_keeps_all_
         Reply::Int(0),
         "it was seen as expired"
     );
+    assert_eq!(say(client, "LOCKRENEW lock ann 1000").number(), token);
+    assert_eq!(say(client, "UNLOCK lock ann"), Reply::Int(1));
     assert!(say(client, "LOCK lock ann 1000").number() > token);
     let now = quorate::host::system_clock()();
     assert!(say(client, &format!("SET session 1 PXAT {}", now + 3_600_000)).is_ok());

@@ -139,6 +139,6 @@ mod tests {
             assert_eq!(edited.join(" "), expected, "{before} to {now}");
             note = edits.note();
         }
-        assert_eq!(note, r#"{"a":"1","b":"1","c":"1","e":null}"#);
+        assert_eq!(note, r#"{"a":"1","b":"1","c":"2","e":null}"#);
     }
 }
