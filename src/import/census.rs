@@ -67,6 +67,10 @@ pub(crate) async fn take(file: &Path, slots: &Slots, job: &Job<'_>) -> Result<Ce
         }
     }
     fits?;
+    if dump.facts().has_module_data {
+        job.show
+            .say("what modules store beside their keys, such as search indexes, is not copied");
+    }
     Ok(Census {
         from: format!("a dump of {bytes} bytes with the checksum {:016x}", dump.sum()),
         bytes,

@@ -171,6 +171,12 @@ impl Manifest {
         self.files.iter().any(|file| file.contents.is_partial)
     }
 
+    /// Whether a restore gives back all keys that the cluster had.
+    #[must_use]
+    pub fn is_whole(&self) -> bool {
+        !self.is_partial() && self.files.iter().all(|file| file.contents.refused.is_empty())
+    }
+
     #[must_use]
     pub fn keys(&self) -> u64 {
         self.files

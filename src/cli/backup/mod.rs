@@ -92,7 +92,7 @@ enum What {
 }
 
 /// Exit code 1 if the backup failed, 2 if the directory can't be used. Older backups are still there then. 3 if it is
-/// complete but `--keep` has failed, for which a repetition is no cure.
+/// stored but lacks keys or `--keep` has failed, for which a repetition is no cure.
 pub fn run(options: &BackupOptions) -> ExitCode {
     let to = match (&options.what, &options.to) {
         (Some(What::Verify { from }), _) => return verify::run(from),
@@ -168,6 +168,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
     let kept = unfinished
         .finish(&manifest)
         .map_err(|e| format!("cannot save the backup: {e}"))?;
+    let code = ExitCode::from(if manifest.is_whole() { 0 } else { 3 });
     let record = async || {
         if manifest.is_partial() {
             return out::error(format_args!(
@@ -189,7 +190,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         });
         sent.await.map_err(|e| format!("cannot write the archive: {e}"))?;
         record().await;
-        return Ok(ExitCode::SUCCESS);
+        return Ok(code);
     }
     // The backup is complete, even if this line can't be printed.
     let _ = out::print(&format!(
@@ -198,9 +199,6 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         FeedPosition::lines(&manifest.feeds)
     ));
     record().await;
-    if options.keep.is_some() && manifest.is_partial() {
-        return Ok(ExitCode::from(3));
-    }
     if let Some(count) = options.keep
         && let Err(e) = shelf.keep(count as usize, &manifest)
     {
@@ -209,7 +207,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
         ));
         return Ok(ExitCode::from(3));
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(code)
 }
 
 /// A progress bar of unknown length.

@@ -15,7 +15,7 @@ use crate::cli::out;
 /// An unfinished backup in a bucket counts as abandoned after a day.
 const ABANDONED_MS: u64 = 86_400_000;
 /// A backup that is so much later than the new one isn't that of an overlapping job: a clock was or is wrong.
-const FUTURE_MS: u64 = 86_400_000;
+pub const FUTURE_MS: u64 = 86_400_000;
 
 pub enum Shelf {
     Directory(Directory),
@@ -59,11 +59,14 @@ impl Shelf {
     }
 
     /// Deletes complete backups of the new one's cluster, until `count` are left. If those of other clusters counted, a job that goes on
-    /// with a new, empty cluster would soon have deleted all that is left of the old one.
+    /// with a new, empty cluster would soon have deleted all that is left of the old one. Only whole backups count, or replace others.
     ///
     /// The oldest goes first, and the first failure ends it. A job that fails may be repeated, and each repetition adds a backup: if newer
     /// ones were deleted in spite of the failure, minutes of history would replace days.
     pub fn keep(&self, count: usize, new: &Manifest) -> io::Result<()> {
+        if !new.is_whole() {
+            return Ok(());
+        }
         if let Shelf::Directory(directory) = self {
             directory.sweep()?;
         }
@@ -89,10 +92,10 @@ impl Shelf {
         for name in names.into_iter().rev() {
             match complete(&place.join(&name), &new.cluster)? {
                 Some(found) if found.time > new.time + FUTURE_MS => out::error(format_args!(
-                    "warning: {} is dated in the future, so `restore` takes it for the newest. Rename or delete it",
+                    "warning: {} is dated in the future, so `restore` can't tell the newest. Rename or delete it",
                     place.join(&name)
                 )),
-                Some(found) if kept < count => kept += usize::from(!found.is_partial()),
+                Some(found) if kept < count => kept += usize::from(found.is_whole()),
                 // Of two jobs that overlap, the earlier must not delete the later one's backup.
                 Some(_) if name < own => expired.push((name, true)),
                 None if name < abandoned => expired.push((name, false)),

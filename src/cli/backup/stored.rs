@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, Read};
 use std::os::fd::AsFd;
 use std::path::Path;
 
+use quorate::host::system_clock;
 use quorate::import::Readable;
 use sha2::{Digest, Sha256};
 
@@ -12,6 +13,7 @@ use super::archive::{self, Members};
 use super::blob::{Blob, Reader};
 use super::manifest::{self, FileFacts, Manifest};
 use super::place::Place;
+use super::shelf::FUTURE_MS;
 
 const READ_BYTES: usize = 256 << 10;
 
@@ -66,6 +68,9 @@ impl Stored {
     fn in_folder(place: &Place) -> io::Result<Option<Stored>> {
         let names = place.list()?;
         let own = names.contains(manifest::NAME).then(|| place.clone());
+        if own.is_none() {
+            refuse_future(names.iter().filter(|name| manifest::is_name(name)))?;
+        }
         let below = names.iter().rev().filter(|name| manifest::is_name(name));
         let mut folders = own.into_iter().chain(below.map(|name| place.join(name)));
         while let Some(folder) = folders.next() {
@@ -127,6 +132,18 @@ impl Stored {
         };
         facts.check_size(&blob)?;
         Ok(blob)
+    }
+}
+
+/// Fails if only some of these sorted names are in the future. A clock was or is wrong then, so either kind may be the newest.
+fn refuse_future<'a>(names: impl Iterator<Item = &'a String>) -> io::Result<()> {
+    let limit = manifest::name_at(system_clock()() + FUTURE_MS);
+    let (ahead, past): (Vec<&String>, Vec<&String>) = names.partition(|name| **name > limit);
+    match (ahead.last(), past.last()) {
+        (Some(ahead), Some(past)) => Err(io::Error::other(format!(
+            "{ahead} is dated in the future, so {past} may be newer. Name the backup that you mean"
+        ))),
+        _ => Ok(()),
     }
 }
 

@@ -43,10 +43,13 @@ fn manifest(cluster: &str, day: u64) -> Manifest {
 
 /// Adds a backup, and returns its folder.
 fn add(shelf: &Shelf, cluster: &str, day: u64) -> PathBuf {
-    let manifest = manifest(cluster, day);
-    let unfinished = shelf.begin(cluster, manifest.time).unwrap().unwrap();
+    add_as(shelf, &manifest(cluster, day))
+}
+
+fn add_as(shelf: &Shelf, manifest: &Manifest) -> PathBuf {
+    let unfinished = shelf.begin(&manifest.cluster, manifest.time).unwrap().unwrap();
     fs::write(unfinished.place().join(SHARD).to_string(), KEYS).unwrap();
-    unfinished.finish(&manifest).unwrap().to_string().into()
+    unfinished.finish(manifest).unwrap().to_string().into()
 }
 
 fn check(stored: &Stored) -> io::Result<()> {
@@ -147,6 +150,37 @@ fn only_complete_backups_of_the_same_cluster_are_counted_and_deleted() {
     assert_eq!(left(1, 3), [true; 4], "the others are newer");
     assert_eq!(left(2, 6), [false, true, true, true]);
     assert!(other.exists() && renamed.exists());
+}
+
+#[test]
+fn a_backup_that_cannot_give_back_all_keys_replaces_no_other() {
+    let flaws: [fn(&mut Contents); 2] = [
+        |contents| contents.is_partial = true,
+        |contents| contents.refused.push("key \"big\": it is too large".into()),
+    ];
+    for flaw in flaws {
+        let dir = tempfile::tempdir().unwrap();
+        let shelf = Shelf::open(dir.path()).unwrap();
+        let (whole, mut flawed) = (add(&shelf, "ab", 1), manifest("ab", 2));
+        flaw(&mut flawed.files[0].contents);
+        add_as(&shelf, &flawed);
+        shelf.keep(1, &flawed).unwrap();
+        add(&shelf, "ab", 3);
+        shelf.keep(2, &manifest("ab", 3)).unwrap();
+        assert!(whole.exists());
+    }
+}
+
+#[test]
+fn a_backup_that_is_dated_in_the_future_is_not_taken_for_the_newest() {
+    let dir = tempfile::tempdir().unwrap();
+    let shelf = Shelf::open(dir.path()).unwrap();
+    let ahead = add(&shelf, "ab", 100 * 365);
+    assert!(Stored::find(dir.path()).is_ok(), "there is no choice");
+    add(&shelf, "ab", 1);
+    let why = Stored::find(dir.path()).err().expect("either may be the newest");
+    assert!(why.contains("future") && why.contains("2026-03-01"), "{why}");
+    assert!(Stored::find(&ahead).is_ok());
 }
 
 #[test]

@@ -55,6 +55,7 @@ pub const FROM_SERVER: &str =
 
 /// What a file says about itself.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Facts {
     /// The database of the changes that follow the dump. A replica passes them on without a `SELECT`.
     pub selected: u16,
@@ -64,6 +65,8 @@ pub struct Facts {
     pub is_of_cluster: bool,
     /// A hash has fields that expire.
     pub has_expiring_fields: bool,
+    /// A module has stored something beside its keys.
+    pub has_module_data: bool,
     /// The highest version in the Quorate cluster that has written it, and when it had that.
     pub version: Option<(u64, Millis)>,
 }
@@ -304,7 +307,10 @@ impl<R: Read> Dump<R> {
                     input.number()?;
                 }
                 code::FACT => extras = self.facts.read(input)?,
-                code::MODULE_FACTS => values::module(input)?,
+                code::MODULE_FACTS => {
+                    self.facts.has_module_data = true;
+                    values::module(input)?;
+                }
                 code::LIBRARY => {
                     input.keep();
                     input.skip_string()?;

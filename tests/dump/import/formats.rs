@@ -74,6 +74,13 @@ fn arrays_are_left_out_and_the_keys_behind_them_taken() {
 }
 
 #[test]
+fn an_import_says_that_it_leaves_out_what_modules_store_beside_keys() {
+    let target = Target::start(1, 1);
+    let index = b"\xf7\x81\x01\x02\x03\x04\x05\x06\x07\x08\x02\x02\x05\x01x\x00";
+    import(&target, &file("REDIS0011", &[index, STRING]), &[]).ends(0, "such as search indexes");
+}
+
+#[test]
 fn fields_keep_their_expiry_in_the_forms_of_valkey_and_of_release_candidates() {
     let mut target = Target::start(1, 1);
     let single = b"\x16\x01h\x02\x81\0\0\x04\0\0\0\0\0\x01a\x01b\x00\x01c\x01d";
