@@ -64,7 +64,7 @@ pub use links::framing::time_for;
 pub use links::link::{AnswerParts, ClusterData, LinkOptions, Links, PeerHello, Responder, ServiceHandler};
 pub use links::newcomers::{Admit, Unanswered, ask_as_newcomer, hear_newcomer, node_at};
 pub use links::wire::{LinkError, newest_wire_version};
-pub use links::{Affiliation, Detour, Missing, Refills, address_hash};
+pub use links::{Affiliation, Detour, FormerClusters, Missing, Refills, address_hash};
 pub use lulls::{Lulls, Stage};
 pub use members::{Changing, Members, Remainder, Term, delete_replica, last_batch, remainder};
 pub use options::GroupOptions;

@@ -45,8 +45,8 @@ pub enum IdentityError {
     )]
     Layout { found: String, wanted: String },
     #[error(
-        "it is a copy: it was started while its node ran on another directory, and lacks what that node has acknowledged since. Use the \
-         original, or an empty directory. If the original is lost and this is the last copy of the data, delete the file {COPY_MARK} in it"
+        "it is a copy of a directory on which its node has gone on, or its cluster was recovered without it. So it lacks what has been \
+         acknowledged since. Use the original, or an empty directory. If this is the last copy of the data, delete the file {COPY_MARK} in it"
     )]
     Copy,
 }

@@ -104,12 +104,21 @@ fn one_node_of_three_goes_on_alone_and_refills_the_others() {
     eventually("the map has only what is left", SOON, || {
         has(&nodes, [groups, 0, 0]).then_some(())
     });
-    // With its old data, a lost node is a stranger.
-    nodes.launch(2, None);
-    eventually("node 2 says why it can't serve", SOON, || {
-        nodes.said(2).contains("belongs to another cluster").then_some(())
-    });
-    nodes.kill(2);
+    // With their old data, the lost nodes would form the old cluster again. Once told, they don't start without the survivor either.
+    for is_survivor_up in [true, false] {
+        if !is_survivor_up {
+            nodes.kill(1);
+        }
+        for node in [2, 3] {
+            nodes.launch(node, None);
+        }
+        for node in [2, 3] {
+            assert!(!nodes.wait_end(node, SOON).success());
+            let said = nodes.said(node);
+            assert!(said.contains("recovered without it"), "{said}");
+        }
+    }
+    nodes.start_node(1);
     for node in [2, 3] {
         fs::remove_dir_all(nodes.node_dir(node)).expect("nobody uses it");
         nodes.launch(node, None);

@@ -32,4 +32,4 @@ pub(crate) mod wire;
 pub use affiliation::{Affiliation, address_hash};
 pub use detours::Detour;
 pub use dial::Missing;
-pub use volumes::Refills;
+pub use volumes::{FormerClusters, Refills};

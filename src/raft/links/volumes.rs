@@ -12,9 +12,11 @@
 //! written since then makes up for nothing. Before it starts its replicas, a node also asks all peers that it can reach
 //! ([`Links::ask_about_volume`]), or it might win an election with those that don't know before it meets the one that does.
 //!
+//! The same comparison tells a node that `quorate recover` has gone on without it. A majority of such nodes would form the old cluster again.
+//!
 //! Not here: if all peers that know are down, nobody can tell.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -82,6 +84,10 @@ fn is_behind(opened: JournalPosition, seen: Option<JournalPosition>) -> bool {
         .is_some_and(|seen| opened.frames < seen.frames && !mutant::is(Mutant::ShortJournalAccepted))
 }
 
+/// The ids of clusters that this one has replaced. While a recovery is under way, its id counts only for the nodes that it gives up, since
+/// the other survivors may have yet to run `quorate recover`.
+pub type FormerClusters = BTreeMap<u128, Option<BTreeSet<NodeId>>>;
+
 /// What a node knows of its own volume and of those of its peers.
 #[derive(Default)]
 pub(super) struct Volumes {
@@ -91,9 +97,17 @@ pub(super) struct Volumes {
     seen: Mutex<BTreeMap<NodeId, JournalPosition>>,
     seen_changed: Notify,
     is_outdated: watch::Sender<bool>,
+    former: Mutex<FormerClusters>,
+    is_replaced: watch::Sender<bool>,
 }
 
 impl Volumes {
+    fn has_replaced(&self, peer: &Hello) -> bool {
+        let former = self.former.lock();
+        let given_up = peer.cluster_id.and_then(|id| former.get(&id));
+        given_up.is_some_and(|nodes| nodes.as_ref().is_none_or(|nodes| nodes.contains(&peer.node)))
+    }
+
     pub(super) fn own_position(&self) -> Option<JournalPosition> {
         let (opened, durable) = self.own.get()?;
         let frames = durable.load(Ordering::Acquire);
@@ -139,6 +153,7 @@ impl Links {
         &self,
         refills: Refills,
         seen: BTreeMap<NodeId, JournalPosition>,
+        former: FormerClusters,
         durable: Arc<AtomicU64>,
     ) {
         let volumes = &self.inner.volumes;
@@ -149,6 +164,7 @@ impl Links {
         };
         volumes.refills.send_replace(refills);
         *volumes.seen.lock() = seen;
+        *volumes.former.lock() = former;
         // Can't fail: this is called once.
         let _ = volumes.own.set((opened, durable));
     }
@@ -176,7 +192,14 @@ impl Links {
         self.inner.volumes.is_outdated.subscribe()
     }
 
-    /// Goes through a handshake with the node at this address as far as the comparison, whose result is in [`Links::outdated`].
+    /// Becomes true when a peer tells that its cluster has replaced that of this node.
+    #[must_use]
+    pub fn replaced(&self) -> watch::Receiver<bool> {
+        self.inner.volumes.is_replaced.subscribe()
+    }
+
+    /// Goes through a handshake with the node at this address as far as the comparison, whose result is in [`Links::outdated`] and
+    /// [`Links::replaced`].
     pub async fn ask_about_volume(&self, address: String) {
         let asking = async {
             let (mut stream, _) = self.try_all(&mut Whereabouts::new(address.clone())).await?;
@@ -190,6 +213,21 @@ impl Links {
         if let Ok(Err(e)) = tokio::time::timeout(ANSWER, asking).await {
             tracing::debug!(%address, "no confirmation that the data directory is current: {e}");
         }
+    }
+
+    /// Ends the handshake before the hello is recorded, or a survivor would take the lost nodes for a sign that its own directory is foreign.
+    fn refuse_replaced(&self, peer: NodeId, is_replaced: bool) -> io::Error {
+        let why = if is_replaced {
+            self.inner.volumes.is_replaced.send_replace(true);
+            format!("the cluster of node {peer} has replaced this node's")
+        } else {
+            format!(
+                "node {peer} has the data of a cluster that this one has replaced. Give it an empty data directory"
+            )
+        };
+        let error = io::Error::new(io::ErrorKind::InvalidData, why);
+        self.note_refusal(peer, &error);
+        error
     }
 
     /// Each side sends its own state and what it knows of the other, so both come to the same result.
@@ -219,8 +257,13 @@ impl Links {
         } else {
             let opened = volumes.own.get().map(|(opened, _)| *opened);
             let seen = volumes.seen.lock().get(&peer).copied();
-            let (opened_there, known_there, seen_there) =
-                greeting::swap(stream, &(opened, known_here.clone(), seen)).await?;
+            let replaces = mine.cluster_id != theirs.cluster_id && volumes.has_replaced(theirs);
+            let (opened_there, known_there, seen_there, is_replaced) =
+                greeting::swap(stream, &(opened, known_here.clone(), seen, replaces)).await?;
+            // After a switch to a standby and back, each has replaced the other. They are just two clusters.
+            if replaces != is_replaced {
+                return Err(self.refuse_replaced(peer, is_replaced));
+            }
             let lacks = |opened: Option<JournalPosition>, known: &[u64], seen| {
                 opened.is_some_and(|opened| is_outdated(opened.refill, known) || is_behind(opened, seen))
             };

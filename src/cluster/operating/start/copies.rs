@@ -64,7 +64,7 @@ pub(super) async fn until_second(links: &Links, store: &Store) -> String {
     why.into()
 }
 
-async fn mark(store: &Store) {
+pub(super) async fn mark(store: &Store) {
     if let Err(e) = with_store(store, Store::mark_as_copy).await {
         tracing::warn!(
             "cannot mark the data directory as a copy, so take care that it isn't started again: {e}"

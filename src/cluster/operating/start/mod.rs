@@ -69,6 +69,10 @@ pub enum StartError {
     /// The next start refills the node.
     #[error("the data directory is outdated: this node has acknowledged writes that it lacks")]
     Outdated,
+    #[error(
+        "this node's cluster was recovered without it, or replaced. Move its data directory away, and start it with an empty one"
+    )]
+    Replaced,
     #[error("data directory {dir}: {source}")]
     Identity { dir: PathBuf, source: IdentityError },
     #[error("data directory: {0}")]

@@ -62,6 +62,11 @@ pub(super) async fn follow_map(
         node.cluster_id(),
         fatal.clone(),
     ));
+    quorate_host::spawn(volumes::end_if_replaced(
+        links.clone(),
+        store.clone(),
+        fatal.clone(),
+    ));
     quorate_host::spawn(copies::end_if_second(links.clone(), store.clone(), fatal.clone()));
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.

@@ -4,7 +4,8 @@
 //!  a peer knows more than the directory has ─▶ mark it ─▶ end with `StartError::Outdated` ─▶ the next start refills it (`damage.rs`)
 //! ```
 //!
-//! The mark is durable, since the peer that knows may be down at the next start.
+//! The mark is durable, since the peer that knows may be down at the next start. A node whose cluster was recovered without it is marked as a
+//! copy instead, and not refilled: its directory may have the only copy of the last writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -18,16 +19,18 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::StartError;
+use super::salvage::Pending;
+use super::{StartError, copies};
 use crate::operating::joining::claims::Claim;
 use crate::operating::joining::remembered::{
-    Phase, keep_outdated, keep_phase, keep_refills, known_nonce, last_map, last_refills, with_store,
+    Phase, keep_outdated, keep_phase, keep_refills, known_nonce, last_map, last_refills, last_settings,
+    with_store,
 };
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_config::Config;
 use quorate_host::{blocking, random_u64};
 use quorate_machine::map::ClusterMap;
-use quorate_raft::{Links, Refills};
+use quorate_raft::{FormerClusters, Links, Refills};
 use quorate_storage::{Identity, Journal, JournalPosition, PeerPosition, PositionsFile, Store};
 
 /// Pause after a failed write.
@@ -56,19 +59,28 @@ pub(super) async fn recall(
             refills.own = id;
             keep_refills(store, cluster_id, &refills)?;
         }
-        Ok((refills, PositionsFile::open(store)?))
+        Ok((refills, former_clusters(store)?, PositionsFile::open(store)?))
     });
-    let (refills, (file, noted)) = recalled
+    let (refills, former, (file, noted)) = recalled
         .await
         .map_err(|e| StartError::Storage(format!("the records of the peers' volumes: {e}")))?;
     let ours = noted
         .into_iter()
         .filter(|(_, note)| note.cluster_id == cluster_id && !mutant::is(Mutant::PositionsForgotten));
     let positions: Positions = ours.map(|(peer, note)| (peer, note.position)).collect();
-    links.recall_volumes(refills, positions.clone(), journal.durable_frames());
+    links.recall_volumes(refills, positions.clone(), former, journal.durable_frames());
     quorate_host::spawn(store_refills(store.clone(), cluster_id, links.refills()));
     quorate_host::spawn(store_positions(file, positions, cluster_id, links.clone()));
     Ok(())
+}
+
+fn former_clusters(store: &Store) -> io::Result<FormerClusters> {
+    let settings = last_settings(store)?.unwrap_or_default();
+    let mut former: FormerClusters = settings.replaced_clusters().map(|id| (id, None)).collect();
+    if let (Some(id), Some(pending)) = (Pending::former_id(store)?, Pending::load(store)?) {
+        former.insert(id, Some(pending.lost));
+    }
+    Ok(former)
 }
 
 async fn store_refills(store: Store, cluster_id: u128, mut changes: watch::Receiver<Refills>) {
@@ -151,6 +163,10 @@ pub(super) async fn ask_peers(
             .map(|address| links.ask_about_volume(address)),
     )
     .await;
+    if *links.replaced().borrow() {
+        copies::mark(store).await;
+        return Err(StartError::Replaced);
+    }
     if !*links.outdated().borrow() {
         return Ok(());
     }
@@ -178,6 +194,14 @@ pub(super) async fn end_if_outdated(
         tracing::warn!("{}", unmarked(&e));
     }
     fatal.send_replace(Some(StartError::Outdated.to_string()));
+}
+
+/// Ends the node if a peer that it meets later has replaced its cluster.
+pub(super) async fn end_if_replaced(links: Links, store: Store, fatal: watch::Sender<Option<String>>) {
+    // This can't fail, because `links` has the sender.
+    let _ = links.replaced().wait_for(|&is_replaced| is_replaced).await;
+    copies::mark(&store).await;
+    fatal.send_replace(Some(StartError::Replaced.to_string()));
 }
 
 async fn mark(store: &Store, cluster_id: u128) -> io::Result<()> {
