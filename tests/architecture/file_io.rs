@@ -17,7 +17,7 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
     snapshot::write( snapshot::copy( thaw( Gates::open gates.take( .write_note( .renew() file::load file::save Configured::read Security::load \
     last_map(store last_map(& last_users( last_settings( keep_map( keep_users( keep_settings( known_nonce( Pending::load Pending::clear \
     last_config( keep_config( last_outdated( keep_outdated( last_phase( keep_phase( last_seeds( keep_seeds( last_addresses( keep_addresses( .refuse_copy( .mark_as_copy( keep_inherited( .settle_in( open_or_begin_anew( \
-    check_records( check_watermark( open_snapshots( read_directory( intact_store( \
+    check_records( check_watermark( open_snapshots( read_directory( intact_store( former_clusters( \
     inspection.faults( data_obstacles( journal.verify( archive.measure( check_files(";
 
 /// Files in `src/`, with their functions that may wait, or `*` for all.
@@ -31,6 +31,7 @@ const MAY_WAIT: &[(&str, &str)] = &[
         "cluster/operating/start/opened.rs",
         "open_or_begin_anew open_snapshots check_records check_watermark read_directory",
     ),
+    ("cluster/operating/start/volumes.rs", "former_clusters"),
     ("gateway/access/configured.rs", "read"),
     ("gateway/access/file.rs", "load save"),
     ("host/tls/material.rs", "read"),
