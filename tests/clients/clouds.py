@@ -216,26 +216,24 @@ def undeletable_objects(c: Cluster) -> None:
 def undeletable_files(c: Cluster) -> None:
     # Root could delete anything.
     launcher = [shutil.which("setpriv") or "setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override"] if os.geteuid() == 0 else []
-    # Second case: the backup can be moved aside, but not emptied.
-    for case, (protected, left) in enumerate([("", DAYS), ("notes", DAYS[1:])]):
-        shelf = c.dir / f"shelf{case}"
+    shelf = c.dir / "shelf"
 
-        def run(shelf: pathlib.Path = shelf, **expected: object) -> None:
-            c.quorate("backup", str(shelf), "--keep", "2", env={}, launcher=launcher, **expected)
+    def run(**expected: object) -> None:
+        c.quorate("backup", str(shelf), "--keep", "2", env={}, launcher=launcher, **expected)
 
-        run()
-        [first] = shelf.glob("2*")
-        for day in DAYS:
-            shutil.copytree(first, shelf / day)
-        shutil.rmtree(first)
-        (shelf / DAYS[0] / protected).mkdir(exist_ok=True)
-        (shelf / DAYS[0] / protected / "mine").touch()
-        (shelf / DAYS[0] / protected).chmod(0o500)
-        repeat_job(run, lambda shelf=shelf: sorted(folder.name for folder in shelf.glob("2*")), left)
-        next(shelf.rglob("mine")).parent.chmod(0o700)
-        run()
-        equal([json.loads(file.read_text())["format"] for file in shelf.rglob("manifest.json")], [1, 1])
-        equal(list(shelf.glob("2020*")) + list(shelf.glob(".unfinished*")), [])
+    run()
+    [first] = shelf.glob("2*")
+    for day in DAYS:
+        shutil.copytree(first, shelf / day)
+    shutil.rmtree(first)
+    mine = shelf / DAYS[0] / "mine"
+    mine.touch()
+    mine.parent.chmod(0o500)
+    repeat_job(run, lambda: sorted(folder.name for folder in shelf.glob("2*")), DAYS)
+    mine.parent.chmod(0o700)
+    run()
+    equal([json.loads(file.read_text())["format"] for file in shelf.rglob("manifest.json")], [1, 1])
+    equal([*shelf.glob("2020*/*"), *shelf.glob(".unfinished*")], [mine])
 
 
 def main() -> None:

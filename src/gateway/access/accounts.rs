@@ -156,7 +156,7 @@ pub(crate) struct Login {
     pub is_importer: bool,
     /// Whether protected mode applies to the client, and whether it refuses the client now, because `default` needs no password.
     is_exposed: bool,
-    pub(super) is_shut_out: bool,
+    pub is_shut_out: bool,
     /// Set at the first request, if the user has limits.
     pub(super) place: Option<Arc<ConnectionPermit>>,
 }

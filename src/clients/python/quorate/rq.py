@@ -33,7 +33,8 @@ def _record(queue: Any, function: Any, args: tuple[Any, ...], options: dict[str,
     twin = copy.copy(queue)
     twin.connection = _Connection(int(queue.connection.connection_pool.connection_kwargs.get("db") or 0))
     twin.redis_server_version = _SERVER_VERSION
-    # django-rq would put the call off until after the commit.
+    # django-rq would put the call off until after the commit. Version 4.3 goes by the mode, and earlier ones have the method.
+    twin._commit_mode = "auto"
     twin.enqueue_call = getattr(twin, "original_enqueue_call", twin.enqueue_call)
     if moment is not None:
         job = twin.enqueue_at(moment, function, *args, **options)

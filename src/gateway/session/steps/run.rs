@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
 use super::{Ending, FIRST_NUMBER, Steps, header};
+use crate::access::accounts::Login;
 use crate::catalogue::table;
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
@@ -270,7 +271,8 @@ impl Session {
         let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
         self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);
-        let mut answered = 0;
+        let shut_out_by = |login: &Login| login.is_shut_out.then(|| login.version());
+        let (mut answered, shut_out) = (0, shut_out_by(&self.state.login));
         if steps.waiter.is_none() {
             let is_long = self.takes_long(&requests) || to_queue.len() + count > LONG_WORK_ITEMS;
             let work = async move {
@@ -306,7 +308,9 @@ impl Session {
             };
             answered = usize::from(is_answered);
         }
-        let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing();
+        // Protected mode has let nothing run, so the client needs its refusal, and no other node.
+        let is_refused = shut_out.is_some() && shut_out == shut_out_by(&self.state.login);
+        let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing() && !is_refused;
         let ending = match self.order.error.take() {
             _ if is_cut_short || self.client.is_killed() && answered < count => gone(),
             None => Ending::Done(answered),
