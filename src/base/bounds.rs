@@ -140,6 +140,8 @@ bounds! {
     MEMBER_ADDRESSES_MAX = 512, tiny 8..=16, by Test("the_addresses_of_the_newest_members_are_remembered");
     /// Nodes that an empty node asks because they have claimed it. A new one replaces the oldest, which may be gone.
     CLAIMANTS_MAX = 8, tiny 1..=2, by Test("a_waiting_node_asks_the_last_claimants");
+    /// How many replaced logins of a configured user a node remembers until its next start.
+    REPLACED_LOGINS_KEPT = 16, tiny 2..=4, by Test("only_the_last_replaced_logins_are_kept");
     /// How many refills of a peer are remembered.
     REFILLS_KEPT = 16, tiny 2..=4, by Test("the_oldest_refills_are_forgotten_but_not_that_there_were_some");
     /// Operators' calls about the entry of a halted replica that wait for a node.

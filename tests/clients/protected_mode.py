@@ -112,6 +112,8 @@ def assert_shut_out() -> None:
     for port in (CLIENT, CLUSTER, PROXY):
         for command in ("GET card", "FLUSHALL", "AUTH default any", "HELLO 3", "RESET"):
             assert ask(REMOTE, command, port=port).startswith("DENIED"), (port, command)
+        with socket.create_connection((REMOTE, port), 30) as link:
+            assert all(say(link, command).startswith("DENIED") for command in ("CLIENT SETINFO LIB-NAME a", "GET card")), port
     assert "DENIED" in memcached(REMOTE)
     for path in ("/status", "/metrics", "/nodes", "/console", "/console/data"):
         assert (http_status(REMOTE, path), http_status(REMOTE, path, "default:any"), http_status(LOOPBACK, path)) == (403, 403, 200), path

@@ -114,8 +114,8 @@ impl Fault {
             Fault::ArchiveLow(_) => "Enlarge that disk, or lower `days` under [archive].",
             Fault::PasswordsIgnored(users) => {
                 return format!(
-                    "Apply that of {} with `CONFIG SET requirepass` or `ACL LOAD`, or update [access] and restart the node. `ACL LIST` \
-                     shows what is in effect.",
+                    "Update the config of {}, and restart the node. If the config is right, apply it with `ACL LOAD`, or for `default` \
+                     with `CONFIG SET requirepass`. `ACL LIST` shows what is in effect.",
                     listed(users)
                 );
             }

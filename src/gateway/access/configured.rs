@@ -3,6 +3,9 @@
 //! What was edited in the config since the node's last start takes effect (`cluster/operating/services/config_edits.rs` tells why that
 //! undoes nothing newer). A user's login and its rights count separately, so an edit of its rights brings back no password. The rest of the
 //! config only closes what is open.
+//!
+//! A password may have gone into the file and into the running cluster, and have been revoked only in the cluster. The start would take
+//! it for a new edit. So a node records the logins that are replaced while it runs, and applies no edit that gives one of them back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,6 +17,7 @@ use super::changes::{Edit, change};
 use super::file;
 use super::user::{User, hashed};
 use quorate_base::Reply;
+use quorate_base::bounds::REPLACED_LOGINS_KEPT;
 use quorate_cluster::findings::Fault;
 use quorate_cluster::{ConfigEdits, ConfigPart, ConfigValues, Context, Node};
 use quorate_config::AccessSection;
@@ -43,6 +47,15 @@ fn fingerprint(user: &User) -> String {
 
 fn login_value(user: &User) -> String {
     fingerprint(&User::created().with_login_of(user))
+}
+
+/// Adds a fingerprint to a list of them, which are separated by spaces.
+fn note_replaced(list: &mut String, login: &str) {
+    let mut all: Vec<&str> = list.split_whitespace().chain([login]).collect();
+    if REPLACED_LOGINS_KEPT.is_exceeded(all.len()) {
+        all.remove(0);
+    }
+    *list = all.join(" ");
 }
 
 impl Configured {
@@ -158,18 +171,38 @@ impl Configured {
         let record = node.config_record();
         let before = record.last(ConfigPart::Users).await;
         let is_edited = before.as_ref().is_some_and(|before| *before != self.values);
+        let replaced = record.last(ConfigPart::ReplacedLogins).await.unwrap_or_default();
+        let is_revoked = |key: &String| {
+            let both = replaced.get(key).zip(self.values.get(key));
+            both.is_some_and(|(list, login)| list.contains(login))
+        };
         while is_edited || !self.closing(&Accounts::of(&node.users().get())).put.is_empty() {
-            let edit = |accounts: &Accounts, edited: &BTreeSet<String>| self.edit(accounts, edited);
+            let edit = |accounts: &Accounts, edited: &BTreeSet<String>| {
+                self.edit(
+                    accounts,
+                    &edited.iter().filter(|key| !is_revoked(key)).cloned().collect(),
+                )
+            };
             if let Err(Reply::Error(why)) = self.supply(node, &Context::default(), edit).await {
                 tracing::warn!("the users of the config file are not in effect yet: {why}");
                 tokio::time::sleep(PAUSE).await;
             } else {
-                return tracing::info!("applied [access] of the config to the cluster's users");
+                tracing::info!("applied [access] of the config to the cluster's users");
+                break;
             }
         }
         if before.is_none() {
             record.keep(ConfigPart::Users, self.values.clone()).await;
         }
+        if !replaced.is_empty() {
+            record.keep(ConfigPart::ReplacedLogins, ConfigValues::new()).await;
+        }
+    }
+
+    /// The logins that the configured users have in the cluster.
+    fn logins(&self, accounts: &Accounts) -> ConfigValues {
+        let login = |name: &Bytes| Some((login_key(name), login_value(&accounts.get(name)?.user)));
+        self.users.keys().filter_map(login).collect()
     }
 
     /// The users whose configured login is not in effect. `before`: the last result. A password that is replaced while the node runs
@@ -188,14 +221,27 @@ impl Configured {
         ignored.collect()
     }
 
-    /// Warns of passwords that are not in effect, in the log and in the node's status, until the runtime ends.
+    /// Warns of passwords that are not in effect, in the log and in the node's status, and records replaced logins, until the runtime ends.
     pub(crate) async fn warn(self, node: Node) {
         while node.users().may_be_outdated() {
             tokio::time::sleep(PAUSE).await;
         }
         let (mut newer, mut before) = (node.users().watch(), None::<Vec<String>>);
+        let (mut logins, mut replaced) = (ConfigValues::new(), ConfigValues::new());
         loop {
-            let ignored = self.ignored(&Accounts::of(&node.users().get()), before.as_deref());
+            let accounts = Accounts::of(&node.users().get());
+            let mut gone = std::mem::replace(&mut logins, self.logins(&accounts));
+            gone.retain(|key, login| logins.get(key) != Some(login));
+            if !gone.is_empty() {
+                for (key, login) in gone {
+                    note_replaced(replaced.entry(key).or_default(), &login);
+                }
+                node.config_record()
+                    .keep(ConfigPart::ReplacedLogins, replaced.clone())
+                    .await;
+                tracing::info!("the login of a configured user has changed");
+            }
+            let ignored = self.ignored(&accounts, before.as_deref());
             if !ignored.is_empty() && before.as_ref() != Some(&ignored) {
                 let fault = Fault::PasswordsIgnored(ignored.clone());
                 tracing::warn!("{}. {}", fault.what("this node"), fault.advice());
@@ -221,4 +267,19 @@ pub(crate) fn reload(access: &AccessSection, accounts: &Accounts, mut users: BTr
         *default = default.with_login_of(&stored.user);
     }
     Edit::all(accounts, &users)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_last_replaced_logins_are_kept() {
+        let (mut list, last) = (String::new(), REPLACED_LOGINS_KEPT.get_u64());
+        for login in 0..=last {
+            note_replaced(&mut list, &login.to_string());
+        }
+        REPLACED_LOGINS_KEPT.assert_reached();
+        assert!(list.split(' ').eq((1..=last).map(|login| login.to_string())));
+    }
 }

@@ -23,6 +23,7 @@ enum Needed {
 
 /// Our command, its counterpart, and when that is needed.
 const COUNTERPARTS: &[(&str, &str, Needed)] = &[
+    ("feed|create", "sync", Needed::AfterAll),
     ("mrestore", "restore", Needed::AfterAll),
     ("quorate|backup", "sync", Needed::AfterAll),
     ("quorate|bigkeys", "scan", Needed::Always),

@@ -16,8 +16,8 @@ use bytes::Bytes;
 use super::requests::Session;
 
 const UNPINNED: &str = "ERR BEGIN needs a pinned connection: a library that reconnects, or takes another connection from its pool, would \
-                        commit half of the transaction. Use run_transaction of Quorate's package for your language, or send BEGIN PINNED \
-                        on a connection that is neither shared nor reopened (docs/transactions.md)";
+                        commit half of the transaction. Send ROLLBACK now. Then use run_transaction of Quorate's package for your \
+                        language, or send BEGIN PINNED on a connection that is neither shared nor reopened (docs/transactions.md)";
 
 impl Session {
     /// Why a `BEGIN` with these arguments is refused, if they are the reason.

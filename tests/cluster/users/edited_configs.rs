@@ -1,11 +1,13 @@
 //! What is edited in a config or ACL file takes effect on all nodes when one of them restarts. Nothing else in the files does.
 
 use std::fs;
+use std::time::Duration;
 
 use super::first_password::give;
 use super::{call, logged_in, ok, refused};
 use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes};
+use test_support::wait::eventually;
 use test_support::wire::Reply;
 
 const ANN: &str = "user ann on >hers ~* +@all\n";
@@ -90,6 +92,23 @@ fn edited_users_take_effect_and_unchanged_files_undo_nothing() {
     configure(&mut nodes, 1, "old", &format!("{ANN}{REPORT}"));
     restart(&mut nodes, 1);
     assert_writers(&nodes, &["old", "ann hers", "report set", "bob his"]);
+}
+
+#[test]
+fn a_password_that_was_revoked_after_it_went_into_the_config_stays_revoked() {
+    let mut nodes = start("old", "");
+    let mut admin = logged_in(&nodes, 1, "AUTH old");
+    configure(&mut nodes, 1, "new", "");
+    for (before, password) in ["new", "set"].into_iter().enumerate() {
+        ok(&mut admin, &format!("CONFIG SET requirepass {password}"));
+        eventually("the node has recorded it", Duration::from_secs(30), || {
+            (nodes.said(1).matches("configured user has changed").count() > before).then_some(())
+        });
+    }
+    for _ in 0..2 {
+        restart(&mut nodes, 1);
+        assert_writers(&nodes, &["set"]);
+    }
 }
 
 #[test]

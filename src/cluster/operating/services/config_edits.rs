@@ -63,6 +63,8 @@ impl ConfigEdits {
 pub enum ConfigPart {
     Users,
     Settings,
+    /// No part of the config: the logins of its users that the cluster has replaced since the node's start.
+    ReplacedLogins,
 }
 
 impl ConfigPart {
@@ -70,6 +72,7 @@ impl ConfigPart {
         match self {
             ConfigPart::Users => "config-users",
             ConfigPart::Settings => "config-settings",
+            ConfigPart::ReplacedLogins => "replaced-logins",
         }
     }
 }
