@@ -12,7 +12,7 @@ use bytes::{Bytes, BytesMut};
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::config::url_scheme;
-use quorate::machine::rdb::file::{FEED_FACT, UNEVEN_FACT, facts};
+use quorate::machine::rdb::file::{FEED_FACT, facts};
 use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
@@ -44,8 +44,7 @@ const READ_BYTES: usize = 256 << 10;
 /// A node that sends nothing for this time has failed. It waits up to 30 s for a shard's new leader.
 const SILENCE: Duration = Duration::from_secs(60);
 
-/// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there. 3 if the file is
-/// not of one moment.
+/// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there.
 pub fn run(options: &ExportOptions) -> ExitCode {
     if let Some(scheme) = url_scheme(&options.file) {
         out::error(format_args!(
@@ -75,7 +74,7 @@ pub fn run(options: &ExportOptions) -> ExitCode {
         }
     });
     match exported {
-        Ok(code) => code,
+        Ok(()) => ExitCode::SUCCESS,
         Err(why) => {
             out::error(why);
             ExitCode::FAILURE
@@ -96,7 +95,7 @@ pub async fn interrupted() {
     }
 }
 
-async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<ExitCode, String> {
+async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<(), String> {
     let reachable = options.nodes.reach(nodes).await?;
     let address = reachable.first().ok_or("no usable node")?;
     let failed = |why: String| format!("{address}: {why}");
@@ -132,14 +131,7 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
         .map_err(|e| format!("cannot save the file: {e}"))?;
     // The file is complete, even if this line can't be printed.
     let _ = out::print(&told);
-    if facts(&head, UNEVEN_FACT).is_empty() {
-        return Ok(ExitCode::SUCCESS);
-    }
-    out::error(
-        "a node's disk is full, so each shard was copied at another moment, and the export may have parts of transactions. Stop all writes, \
-         or free space, and export again",
-    );
-    Ok(ExitCode::from(3))
+    Ok(())
 }
 
 fn progress() -> ProgressBar {

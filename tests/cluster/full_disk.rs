@@ -379,28 +379,20 @@ fn fill_and_delete(saves: bool) {
 }
 
 #[test]
-fn an_export_from_full_disks_says_that_it_is_not_of_one_moment() {
+fn full_disks_stop_no_export_or_backup() {
     allow_elections();
-    if !may_mount("cluster::full_disk::an_export_from_full_disks_says_that_it_is_not_of_one_moment") {
+    if !may_mount("cluster::full_disk::full_disks_stop_no_export_or_backup") {
         return;
     }
     let mut small = SmallDisks::start();
-    let file = small.nodes().dir.path().join("dump.rdb").display().to_string();
     write(&mut small, 1, "k");
     for node in NODES {
         small.fill(node);
     }
     small.wait_for(true, &NODES);
-    // Uses up the journal's preallocated segments, in which the shards could still agree on a moment.
-    let (mut client, long_key) = (small.nodes().client(1), "k".repeat(256 << 10));
-    eventually("even deletions are refused", NOTICED, || {
-        let reply = client.call(&["DEL", &long_key]).expect("it answers");
-        matches!(reply, Reply::Error(why) if why.starts_with("MISCONF ")).then_some(())
-    });
-    let ran = small.nodes().command(&["export", &file]);
-    assert!(
-        ran.code == Some(3) && ran.err.contains("parts of transactions"),
-        "{ran:?}"
-    );
-    assert!(fs::metadata(file).is_ok_and(|file| file.len() > 0));
+    for tool in ["export", "backup"] {
+        let to = small.nodes().dir.path().join(tool);
+        let ran = small.nodes().command(&[tool, &to.display().to_string()]);
+        assert!(ran.code == Some(0) && to.exists(), "{ran:?}");
+    }
 }

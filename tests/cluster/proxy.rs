@@ -307,13 +307,14 @@ fn a_step_whose_link_has_ended_is_not_run() {
 fn a_node_that_wakes_up_undoes_nothing() {
     allow_elections();
     let mut nodes = Nodes::start(|text| text);
-    let proxy = Proxy::start(&nodes.addresses(), &[]);
-    let (mut clients, lock) = (connected(&proxy, 3), |key: &str| {
-        format!("LOCK {key} me 600000 SESSION")
+    let lock = |key: &str| format!("LOCK {key} me 600000 SESSION");
+    // They don't if the first node is slow to greet one of them.
+    let (_proxy, mut clients, frozen) = eventually("few connections share a node", TIMEOUT, || {
+        let proxy = Proxy::start(&nodes.addresses(), &[]);
+        let clients = connected(&proxy, 3);
+        let node = (1..=3).find(|&node| links(&proxy, &nodes, node) == 3)?;
+        Some((proxy, clients, node))
     });
-    let frozen = (1..=3)
-        .find(|&node| links(&proxy, &nodes, node) == 3)
-        .expect("few connections share a node");
     let mut plain = nodes.client(frozen);
     for client in clients.iter_mut().chain([&mut plain]) {
         assert!(call(client, "CLIENT SETNAME late").is_ok());

@@ -17,7 +17,7 @@ use crate::connections::output::STALL;
 use quorate_base::Result;
 use quorate_base::database::{name_of as name_of_key, split};
 use quorate_cluster::{ClusterCopy, CopiedShard, Node};
-use quorate_machine::rdb::file::{Dialect, FEED_FACT, FileWriter, UNEVEN_FACT, VERSION_FACT};
+use quorate_machine::rdb::file::{Dialect, FEED_FACT, FileWriter, VERSION_FACT};
 use quorate_machine::values::stream::Id;
 use quorate_machine::{Libraries, PartStart};
 
@@ -46,7 +46,7 @@ pub(crate) struct Export {
     keys: BTreeMap<u16, u64>,
     /// Whether nobody else reads the copies.
     is_owner: bool,
-    /// The id of the copy, if it is of one moment.
+    /// The id of the copy, if this export has made it.
     pub cut: Option<u64>,
     positions: Vec<Position>,
     /// See [`VERSION_FACT`].
@@ -108,17 +108,8 @@ impl Export {
         };
         match content {
             Content::All => {
-                let copy = match copy_with_positions(node).await {
-                    Ok((copy, positions)) => {
-                        (export.cut, export.positions) = (Some(copy.id), positions);
-                        copy
-                    }
-                    Err(error) if error.is_disk_full() => {
-                        tracing::warn!("the export is not a point-in-time snapshot: {error}");
-                        node.copier().copy_each().await?
-                    }
-                    Err(error) => return Err(error),
-                };
+                let (copy, positions) = copy_with_positions(node).await?;
+                (export.cut, export.positions) = (Some(copy.id), positions);
                 export.copied = copy.copied().collect();
                 export.is_owner = true;
                 let version = copy.shards.values().map(|facts| facts.version).max();
@@ -140,9 +131,6 @@ impl Export {
     /// A node with a copy is away for long, or a value can't be written. The file is incomplete then.
     pub(crate) async fn write(&self, node: &Node, to: Sender<Vec<u8>>) -> io::Result<()> {
         let mut file = FileWriter::begin_for(node.now(), self.dialect);
-        if self.is_owner && self.cut.is_none() {
-            file.fact(UNEVEN_FACT, b"1");
-        }
         for (key, id) in &self.positions {
             let before = format!("{id} {} ", split(key).0);
             file.fact(FEED_FACT, &[before.as_bytes(), &name_of_key(key)].concat());

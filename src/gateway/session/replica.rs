@@ -159,9 +159,7 @@ impl Replica {
                 ))
             }
             Some(cut) => node.feeds().feed_position(&backlog.filter, cut).await,
-            None => Err(Error::disk_full(
-                "a replica can't begin while a disk is full. `quorate export` still works",
-            )),
+            None => unreachable!("an export of all keys has made its copy"),
         };
         if position.is_err() {
             export.end(node).await;

@@ -48,9 +48,6 @@ pub const FEED_FACT: &str = "quorate-feed";
 /// The name of the fact that tells the highest version in the cluster, and the time at which it had that, with a space between them.
 pub const VERSION_FACT: &str = "quorate-version";
 
-/// The name of a fact that a file has if its shards were copied at different moments.
-pub const UNEVEN_FACT: &str = "quorate-uneven";
-
 /// The facts with this name at the beginning of a file that a [`FileWriter`] has written. They must be shorter than 16 KiB.
 #[must_use]
 pub fn facts<'a>(file: &'a [u8], name: &str) -> Vec<&'a [u8]> {
@@ -173,6 +170,12 @@ impl FileWriter {
         match (self.dialect, value.kind(), streams::of(value)) {
             (Dialect::Valkey, Some(Kind::Hash), _) if value.next_expiry().is_some() => {
                 hashes::save_for_valkey(&mut self.value, value)?;
+            }
+            // Its packed form is sorted by expiry, so a restore would change the order of the fields.
+            (Dialect::Redis | Dialect::Backup, Some(Kind::Hash), _)
+                if let Some(earliest) = value.next_expiry() =>
+            {
+                hashes::save_expiring_in_order(&mut self.value, value, earliest)?;
             }
             (Dialect::Valkey, _, Some(stream)) => {
                 stream::save_as(&mut self.value, form::STREAM_LISTPACKS_2, stream)?;

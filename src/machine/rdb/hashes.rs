@@ -145,11 +145,20 @@ fn save_expiring(w: &mut Writer, value: ValueRef<'_>, earliest: Millis) -> Resul
         }
         return w.string(&all.finish());
     }
+    save_expiring_in_order(w, value, earliest)
+}
+
+/// As [`save_expiring`], in the form that keeps the order of the fields.
+pub(super) fn save_expiring_in_order(
+    w: &mut Writer,
+    value: ValueRef<'_>,
+    earliest: Millis,
+) -> Result<(), Refused> {
     w.form(form::HASH_METADATA);
     w.bytes(&earliest.to_le_bytes())?;
     w.count(value.len());
     for (field, field_value) in hash::iter(value) {
-        w.number(time(&field).map_or(0, |at| at - earliest + 1));
+        w.number(hash::expiry(value, &field).map_or(0, |at| at - earliest + 1));
         w.element(&field)?;
         w.element(&field_value)?;
     }

@@ -31,7 +31,7 @@ use quorate_base::{Error, GroupId, NodeId, Result};
 use quorate_host::random_u64;
 use quorate_machine::feed::FeedStep;
 use quorate_machine::rdb::file::Dialect;
-use quorate_machine::{Body, PartStart, Released, Request, Response, Rules, SlotSet, SlotState, SlotStep};
+use quorate_machine::{Body, PartStart, Request, Response, Rules, SlotSet, SlotStep};
 
 /// How long closed shards wait for open transactions: at first, and at the most.
 const DRAIN: Duration = Duration::from_millis(50);
@@ -50,8 +50,6 @@ const _: () = assert!(3 * STEP as u128 * DRAIN_MAX.as_millis() < 2 * CLOSED_MS_M
 const ANSWER: Duration = Duration::from_secs(2);
 /// How long the shards may take to open. A leader may have to be elected.
 const OPEN: Duration = Duration::from_secs(10);
-/// How long transactions may take that a copy without closed shards waits for.
-const SETTLED: Duration = Duration::from_secs(10);
 /// How long the node with a copy may be silent, and the pause before it is asked again.
 const SILENT: Duration = Duration::from_secs(30);
 const AGAIN: Duration = Duration::from_millis(100);
@@ -107,7 +105,7 @@ impl Copier {
     /// Copies all shards at one moment.
     ///
     /// # Errors
-    /// [`Error::is_disk_full`] if a disk is full, or the cluster follows rules of an earlier release. [`Copier::copy_each`] works then, too.
+    /// A shard has no leader, its transactions don't end, or the cluster follows the rules of a release that can't close slots.
     pub async fn copy_all(self: &Arc<Self>) -> Result<ClusterCopy> {
         self.router.check_not_halted(
             self.planner
@@ -122,62 +120,6 @@ impl Copier {
         let copying = quorate_host::spawn(async move { copier.copy_with_retries().await });
         let copied = copying.await;
         copied.map_err(|e| Error::Stopped(format!("the task that copies the shards: {e}")))?
-    }
-
-    /// Copies all shards, each at another moment. What was acknowledged before the call is in the copies.
-    ///
-    /// # Errors
-    /// A shard has no leader, its transactions don't end, or slots change hands.
-    pub async fn copy_each(&self) -> Result<ClusterCopy> {
-        let (shards, id) = (self.all_shards().await?, random_u64());
-        match self.copy_settled(&shards, id).await {
-            Ok(shards) => Ok(ClusterCopy { id, shards }),
-            Err(missed) => {
-                self.forget_copies(&shards, id).await;
-                Err(match missed {
-                    Missed::Later(why) => Error::Unavailable(why),
-                    Missed::For(error) => error,
-                })
-            }
-        }
-    }
-
-    /// Copies each shard, unless slots change hands meanwhile: their keys might be in none of the copies.
-    async fn copy_settled(
-        &self,
-        shards: &BTreeSet<u16>,
-        id: u64,
-    ) -> std::result::Result<BTreeMap<u16, CopyFacts>, Missed> {
-        let before = self.slots_of(shards).await?;
-        let kept = self.keep_copies(shards, id, false, SETTLED).await?;
-        let now = self.slots_of(shards).await?;
-        let is_same = before
-            .iter()
-            .all(|(shard, slots)| now[shard].given == slots.given);
-        if is_same && have_arrived(&before) {
-            return Ok(kept);
-        }
-        Err(Missed::Later("slots are moving between shards".into()))
-    }
-
-    /// Which slots each shard serves.
-    async fn slots_of(
-        &self,
-        shards: &BTreeSet<u16>,
-    ) -> std::result::Result<BTreeMap<u16, SlotState>, Missed> {
-        let deadline = Instant::now() + ANSWER;
-        let asked = shards.iter().map(|&shard| {
-            self.router
-                .ask(GroupId::Shard(shard), &PeerRequest::Slots, deadline)
-        });
-        let mut all = BTreeMap::new();
-        for (&shard, reply) in shards.iter().zip(join_all(asked).await) {
-            match reply? {
-                PeerReply::Slots(slots, _) => drop(all.insert(shard, *slots)),
-                other => return Err(Missed::For(unexpected(&other))),
-            }
-        }
-        Ok(all)
     }
 
     async fn copy_with_retries(&self) -> Result<ClusterCopy> {
@@ -241,7 +183,7 @@ impl Copier {
         self.on_closed(shards, &close, STEP * drain).await?;
         // No slots move while all are closed. So if there are no other shards now, none has taken slots before.
         let now = timeout(STEP * drain, self.all_shards());
-        let (kept, now) = tokio::join!(self.keep_copies(shards, id, true, drain), now);
+        let (kept, now) = tokio::join!(self.keep_copies(shards, id, drain), now);
         let kept = kept?;
         if !matches!(&now, Ok(Ok(now)) if now == shards) {
             return Err(Missed::Later(
@@ -335,20 +277,19 @@ impl Copier {
         }
     }
 
-    /// Has each shard's leader keep a copy. With `closed`, of the moment at which all slots are closed.
+    /// Has each shard's leader keep a copy of the moment at which all slots are closed.
     async fn keep_copies(
         &self,
         shards: &BTreeSet<u16>,
         id: u64,
-        closed: bool,
         wait: Duration,
     ) -> std::result::Result<BTreeMap<u16, CopyFacts>, Missed> {
         let ask = PeerRequest::Copy(CopyRequest::Keep {
             id,
-            closed,
+            closed: true,
             timeout_ms: wait.as_millis() as u64,
         });
-        let deadline = Instant::now() + if closed { STEP * wait } else { wait + ANSWER };
+        let deadline = Instant::now() + STEP * wait;
         let asked = shards
             .iter()
             .map(|&shard| self.router.ask(GroupId::Shard(shard), &ask, deadline));
@@ -460,46 +401,5 @@ impl Copier {
             }
         }
         Ok(())
-    }
-}
-
-/// Whether all slots that a shard has given away are served by another one.
-fn have_arrived(shards: &BTreeMap<u16, SlotState>) -> bool {
-    let has_arrived = |released: &Released| {
-        let getter = shards.get(&released.to);
-        getter.is_some_and(|slots| slots.adopted >= released.id)
-    };
-    let mut released = shards.values().filter_map(|slots| slots.released.as_ref());
-    released.all(has_arrived)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn slots_have_arrived_when_the_other_shard_has_adopted_them() {
-        let released = Released {
-            id: 5,
-            to: 1,
-            slots: SlotSet::default(),
-            time: 0,
-            version: 0,
-        };
-        let giver = SlotState {
-            given: 1,
-            released: Some(released),
-            ..SlotState::default()
-        };
-        let getter = |adopted| SlotState {
-            adopted,
-            ..SlotState::default()
-        };
-        let have = |adopted| have_arrived(&[(0, giver.clone()), (1, getter(adopted))].into());
-        assert_eq!([0, 4, 5, 9].map(have), [false, false, true, true]);
-        assert!(
-            !have_arrived(&[(0, giver.clone())].into()),
-            "the other one is unknown"
-        );
     }
 }
