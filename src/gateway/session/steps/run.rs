@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
 use super::{Ending, FIRST_NUMBER, Steps, header};
-use crate::access::accounts::Login;
+use crate::access::doors::Refused;
 use crate::catalogue::table;
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
@@ -161,6 +161,11 @@ impl Session {
             return Err(gone());
         }
         if kind != Kind::Repeatable {
+            // A refusal that closes the connection inside a numbered step would send the client to the next node, without the reason.
+            if self.state.login.is_shut_out && !steps.may_be_copy {
+                self.reply(&Refused::Protected.reply());
+                return Err(Ending::End);
+            }
             self.number_step(steps, count).await?;
         }
         let mut has_lost_locks = false;
@@ -271,8 +276,7 @@ impl Session {
         let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
         self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);
-        let shut_out_by = |login: &Login| login.is_shut_out.then(|| login.version());
-        let (mut answered, shut_out) = (0, shut_out_by(&self.state.login));
+        let mut answered = 0;
         if steps.waiter.is_none() {
             let is_long = self.takes_long(&requests) || to_queue.len() + count > LONG_WORK_ITEMS;
             let work = async move {
@@ -308,9 +312,7 @@ impl Session {
             };
             answered = usize::from(is_answered);
         }
-        // Protected mode has let nothing run, so the client needs its refusal, and no other node.
-        let is_refused = shut_out.is_some() && shut_out == shut_out_by(&self.state.login);
-        let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing() && !is_refused;
+        let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing();
         let ending = match self.order.error.take() {
             _ if is_cut_short || self.client.is_killed() && answered < count => gone(),
             None => Ending::Done(answered),
