@@ -355,10 +355,11 @@ def unknown_outcome(op, app):
 def no_id_stands_for_a_part_of_a_pipeline(app):
     """A step takes 1,024 requests at the most. The first or the second one commits, and the client gives up without its replies."""
     app.connect(deadline_ms=SHORT_DEADLINE_MS)
+    options = {"keeps_errors": True} if app.name == "ioredis" else {}  # it has an error for each command
     for lost in (0, 1100):
         keys = [new_key() for _ in range(2200)]
         with app.net.cutting(Place.BEFORE_REPLY, word=keys[lost], times=1, then=lambda link: app.net.banned.add(link.session)):
-            reply = app.driver.ask("pipeline", commands=[["INCR", key] for key in keys])
+            reply = app.driver.ask("pipeline", commands=[["INCR", key] for key in keys], **options)
         app.settle()
         values = app.direct("MGET", *keys)
         equal([values[lost], values[-1]], ["1", None])
@@ -374,7 +375,7 @@ def no_id_stands_for_a_part_of_a_pipeline(app):
 def no_write_runs_behind_a_failure(app):
     """The pipeline is longer than a piece. Its requests have 64 bytes each, so pieces and the libraries' buffers end between two of them."""
     app.connect()
-    key, failing, read = new_key(), ["SETRANGE", "k" * 13, "600000000", "x"], ["GET", "k" * 44]
+    key, failing, read = new_key(), ["SETRANGE", "k" * 17, "600000000", "x"], ["GET", "k" * 44]
     equal({len(encode([word.encode() for word in request])) for request in (failing, read)}, {64})
     with app.net.cutting(Place.HELD_REQUEST, word="SETRANGE", times=1):  # by the failover, the library has written all
         replies = app.driver.ask("pipeline", commands=[failing, *[read] * (PIECE_MAX // 64), ["INCR", key]])

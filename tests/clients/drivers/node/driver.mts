@@ -39,6 +39,7 @@ interface Request {
   workers: number;
   count: number;
   multi?: boolean;
+  keeps_errors?: boolean;
   value: string | null;
   ttl_ms: number;
   lease_ms: number;
@@ -78,10 +79,10 @@ function connect(config: Config): Redis {
   );
 }
 
-async function run(batch: ChainableCommander, commands: string[][]) {
+async function run(batch: ChainableCommander, commands: string[][], keepsErrors = false) {
   for (const [name, ...args] of commands) batch.call(name, ...args);
   return (await batch.exec())?.map(([error, reply]) => {
-    if (error && !(error instanceof ReplyError)) throw error;
+    if (error && !keepsErrors && !(error instanceof ReplyError)) throw error;
     return error ?? reply;
   });
 }
@@ -136,8 +137,8 @@ class Driver {
     return results.flatMap((result) => (result.status === "rejected" ? [String(result.reason)] : []));
   }
 
-  pipeline({ commands }: Request) {
-    return run(this.#client.pipeline(), commands);
+  pipeline({ commands, keeps_errors }: Request) {
+    return run(this.#client.pipeline(), commands, keeps_errors);
   }
 
   multi({ commands }: Request) {
