@@ -8,6 +8,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use test_support::elections::allow_elections;
+use test_support::nodes::members::quorate;
 use test_support::nodes::{NODES, Nodes};
 use test_support::wait::eventually;
 use test_support::wire::{Client, words};
@@ -212,8 +213,8 @@ fn damaged_files_stay_while_no_quorum_of_peers_has_the_data() {
 }
 
 /// Node 3 returns with a snapshot of its volume, and meets only node 2, which has missed the last writes and has restarted itself.
-#[test]
-fn an_old_copy_of_a_volume_joins_no_quorum_and_is_refilled() {
+/// Returns the cluster, in which node 1 is down, and the snapshot.
+fn with_outdated_victim() -> (Nodes, PathBuf) {
     allow_elections();
     let mut cluster = TwoOfThree::new();
     let old = cluster.copy_of(VICTIM);
@@ -247,6 +248,27 @@ fn an_old_copy_of_a_volume_joins_no_quorum_and_is_refilled() {
             .then_some(())
     });
     assert!(!dir.join("damaged").exists(), "they may be the last copy");
+    let said = nodes.command(&["status"]).out;
+    assert!(said.contains("the data directory is outdated"), "{said}");
+    (nodes, old)
+}
+
+#[test]
+fn an_outdated_node_ends_when_its_cluster_was_recovered_without_it() {
+    let (mut nodes, _) = with_outdated_victim();
+    nodes.kill(2);
+    let config = nodes.config_file().display().to_string();
+    let ran = quorate(&["recover", "--config", &config, "--node", "1", "--lost", "2,3"]);
+    assert_eq!(ran.code, Some(0), "{ran:?}");
+    nodes.start_node(1);
+    assert!(!nodes.wait_end(VICTIM, FULL).success());
+    assert!(nodes.said(VICTIM).contains("recovered without it"));
+}
+
+#[test]
+fn an_old_copy_of_a_volume_joins_no_quorum_and_is_refilled() {
+    let (mut nodes, old) = with_outdated_victim();
+    let dir = nodes.node_dir(VICTIM);
     nodes.start_node(1);
     nodes.wait_ready(VICTIM);
     nodes.wait_member(VICTIM);

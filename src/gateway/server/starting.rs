@@ -143,6 +143,11 @@ impl Starting {
         }
         match self.inner.links.get() {
             None => "the node is reading its data".into(),
+            Some(links) if links.awaits_refill() => {
+                "the data directory is outdated, and the node waits for a quorum of other nodes to refill it. Start those that are down. If \
+                 too many are outdated or lost, see docs/repair.md"
+                    .into()
+            }
             Some(links) if links.missing().is_empty() && !links.has_cluster() => {
                 "the data directory is empty, and the node is waiting for a call from its cluster. With --existing, it creates no new one".into()
             }

@@ -18,7 +18,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -97,6 +97,7 @@ pub(super) struct Volumes {
     seen: Mutex<BTreeMap<NodeId, JournalPosition>>,
     seen_changed: Notify,
     is_outdated: watch::Sender<bool>,
+    awaits_refill: AtomicBool,
     former: Mutex<FormerClusters>,
     is_replaced: watch::Sender<bool>,
 }
@@ -190,6 +191,16 @@ impl Links {
     #[must_use]
     pub fn outdated(&self) -> watch::Receiver<bool> {
         self.inner.volumes.is_outdated.subscribe()
+    }
+
+    /// Whether the node knows that its directory is outdated, and waits for the peers that can refill it.
+    #[must_use]
+    pub fn awaits_refill(&self) -> bool {
+        self.inner.volumes.awaits_refill.load(Ordering::Relaxed)
+    }
+
+    pub fn set_awaits_refill(&self, awaits: bool) {
+        self.inner.volumes.awaits_refill.store(awaits, Ordering::Relaxed);
     }
 
     /// Becomes true when a peer tells that its cluster has replaced that of this node.

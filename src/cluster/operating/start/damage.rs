@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::announcing::{Announcing, Answer};
 use super::opened::check_records;
-use super::{Env, StartError, copies, first_map};
+use super::{Env, StartError, copies, first_map, volumes};
 use crate::operating::joining::remembered::{keep_outdated, last_outdated};
 use crate::operating::upkeep::bootstrap;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
@@ -82,11 +82,15 @@ pub(super) async fn repair(
         if is_outdated {
             // A copy of a running node is outdated, too. The refusals of its announcements tell that, so they must not pause.
             quorate_host::spawn(answer.clone().map(drop));
-            tokio::select! {
+            links.set_awaits_refill(true);
+            let found = tokio::select! {
                 biased;
+                error = volumes::until_replaced(links, store) => return Err(error),
                 why = copies::until_second(links, store) => return Err(StartError::Raft(why)),
                 found = await_healthy_peers(&answer, &kept, config, me, links) => found?,
-            }
+            };
+            links.set_awaits_refill(false);
+            found
         } else {
             find_healthy_peers(&newest_map(&answer, &kept).await?, config, me, links).await
         }

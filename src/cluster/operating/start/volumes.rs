@@ -164,8 +164,7 @@ pub(super) async fn ask_peers(
     )
     .await;
     if *links.replaced().borrow() {
-        copies::mark(store).await;
-        return Err(StartError::Replaced);
+        return Err(until_replaced(links, store).await);
     }
     if !*links.outdated().borrow() {
         return Ok(());
@@ -198,10 +197,15 @@ pub(super) async fn end_if_outdated(
 
 /// Ends the node if a peer that it meets later has replaced its cluster.
 pub(super) async fn end_if_replaced(links: Links, store: Store, fatal: watch::Sender<Option<String>>) {
+    fatal.send_replace(Some(until_replaced(&links, &store).await.to_string()));
+}
+
+/// Waits until a peer tells that it has replaced this node's cluster, and marks the directory then.
+pub(super) async fn until_replaced(links: &Links, store: &Store) -> StartError {
     // This can't fail, because `links` has the sender.
     let _ = links.replaced().wait_for(|&is_replaced| is_replaced).await;
-    copies::mark(&store).await;
-    fatal.send_replace(Some(StartError::Replaced.to_string()));
+    copies::mark(store).await;
+    StartError::Replaced
 }
 
 async fn mark(store: &Store, cluster_id: u128) -> io::Result<()> {
