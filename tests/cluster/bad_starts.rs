@@ -256,11 +256,12 @@ fn with_outdated_victim() -> (Nodes, PathBuf) {
 #[test]
 fn an_outdated_node_ends_when_its_cluster_was_recovered_without_it() {
     let (mut nodes, _) = with_outdated_victim();
-    nodes.kill(2);
+    nodes.kill_all();
     let config = nodes.config_file().display().to_string();
     let ran = quorate(&["recover", "--config", &config, "--node", "1", "--lost", "2,3"]);
     assert_eq!(ran.code, Some(0), "{ran:?}");
     nodes.start_node(1);
+    nodes.launch(VICTIM, None);
     assert!(!nodes.wait_end(VICTIM, FULL).success());
     assert!(nodes.said(VICTIM).contains("recovered without it"));
 }
