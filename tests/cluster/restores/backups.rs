@@ -147,10 +147,11 @@ fn a_restore_fails_if_the_cluster_evicts_its_keys() {
         client,
         r#"SET quorate:import {"from":"x","held":0,"releasing":false,"place":{"Files":[]}}"#,
     );
-    for (limit, code, then) in [("16000000", 0, "16000000"), ("1000000", 3, "0")] {
+    for (limit, backup_code, code, then) in [("16000000", 3, 0, "16000000"), ("1000000", 0, 3, "0")] {
         ok(client, &format!("CONFIG SET maxmemory {limit}"));
-        let said = succeeds(nodes.command(&["backup", &folder]));
-        let (backup, _) = said.split_once(": ").expect("it names the backup");
+        let taken = nodes.command(&["backup", &folder]);
+        assert_eq!(taken.code, Some(backup_code), "{taken:?}");
+        let (backup, _) = taken.out.split_once(": ").expect("it names the backup");
         ok(client, "QUORATE SETTINGS RESET maxmemory");
         let ran = nodes.command(&["restore", backup, "--replace"]);
         assert_eq!(
