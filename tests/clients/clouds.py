@@ -11,7 +11,6 @@ import contextlib
 import datetime
 import json
 import os
-import pathlib
 import shutil
 import ssl
 import subprocess
