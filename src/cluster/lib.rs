@@ -63,7 +63,7 @@ pub use operating::map::topology::{Routes, ShownNode, Topology};
 pub use operating::map::view::{NodeRow, PlanRow, Presence, Reason};
 pub use operating::recording::record_events;
 pub use operating::sentinel::HostMasters;
-pub use operating::services::config_edits::{ConfigEdits, ConfigPart, ConfigRecord, ConfigValues};
+pub use operating::services::config_edits::{ConfigEdits, ConfigRecord, ConfigValues, RecordKind};
 pub use operating::services::copying::{ClusterCopy, CopiedShard, Copier};
 pub use operating::services::leaving::Leaving;
 pub use operating::services::settings::ClusterSettings;

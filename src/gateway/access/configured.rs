@@ -19,7 +19,7 @@ use super::user::{User, hashed};
 use quorate_base::Reply;
 use quorate_base::bounds::REPLACED_LOGINS_KEPT;
 use quorate_cluster::findings::Fault;
-use quorate_cluster::{ConfigEdits, ConfigPart, ConfigValues, Context, Node};
+use quorate_cluster::{ConfigEdits, ConfigValues, Context, Node, RecordKind};
 use quorate_config::AccessSection;
 
 /// Pause before the cluster's users are tried again.
@@ -151,7 +151,7 @@ impl Configured {
         context: &Context,
         edit: impl Fn(&Accounts, &BTreeSet<String>) -> Edit + Send + Sync,
     ) -> Result<(), Reply> {
-        let before = node.config_record().last(ConfigPart::Users).await;
+        let before = node.config_record().last(RecordKind::Users).await;
         let noted = |accounts: &Accounts| {
             let mut edits = ConfigEdits::of(&accounts.config_edits);
             let edited = edits.add(before.as_ref().unwrap_or(&self.values), &self.values);
@@ -161,7 +161,7 @@ impl Configured {
         };
         change(node, context, noted).await?;
         let record = node.config_record();
-        record.keep(ConfigPart::Users, self.values.clone()).await;
+        record.keep(RecordKind::Users, self.values.clone()).await;
         Ok(())
     }
 
@@ -169,9 +169,9 @@ impl Configured {
     pub(crate) async fn apply(&self, node: &Node) {
         node.cluster_users().users_settled().await;
         let record = node.config_record();
-        let before = record.last(ConfigPart::Users).await;
+        let before = record.last(RecordKind::Users).await;
         let is_edited = before.as_ref().is_some_and(|before| *before != self.values);
-        let replaced = record.last(ConfigPart::ReplacedLogins).await.unwrap_or_default();
+        let replaced = record.last(RecordKind::ReplacedLogins).await.unwrap_or_default();
         let is_revoked = |key: &String| {
             let both = replaced.get(key).zip(self.values.get(key));
             both.is_some_and(|(list, login)| list.contains(login))
@@ -192,10 +192,10 @@ impl Configured {
             }
         }
         if before.is_none() {
-            record.keep(ConfigPart::Users, self.values.clone()).await;
+            record.keep(RecordKind::Users, self.values.clone()).await;
         }
         if !replaced.is_empty() {
-            record.keep(ConfigPart::ReplacedLogins, ConfigValues::new()).await;
+            record.keep(RecordKind::ReplacedLogins, ConfigValues::new()).await;
         }
     }
 
@@ -222,7 +222,7 @@ impl Configured {
     }
 
     /// Warns of passwords that are not in effect, in the log and in the node's status, and records replaced logins, until the runtime ends.
-    pub(crate) async fn warn(self, node: Node) {
+    pub(crate) async fn watch_logins(self, node: Node) {
         while node.users().may_be_outdated() {
             tokio::time::sleep(PAUSE).await;
         }
@@ -237,7 +237,7 @@ impl Configured {
                     note_replaced(replaced.entry(key).or_default(), &login);
                 }
                 node.config_record()
-                    .keep(ConfigPart::ReplacedLogins, replaced.clone())
+                    .keep(RecordKind::ReplacedLogins, replaced.clone())
                     .await;
                 tracing::info!("the login of a configured user has changed");
             }

@@ -29,7 +29,7 @@ pub(super) async fn configure(node: &Node, users: Configured, network: &dyn Netw
         edits,
         users.apply(node)
     );
-    quorate_host::spawn(users.warn(node.clone()));
+    quorate_host::spawn(users.watch_logins(node.clone()));
     let config = node.config();
     let has_proofs = config.tls.covers(Port::Peer) || config.peers.secret_file.is_some();
     let own = config.node(node.id());

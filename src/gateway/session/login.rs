@@ -198,8 +198,8 @@ impl Session {
             let sets_mode = refused.is_temporary()
                 && facts::called(request).is_some_and(|entry| entry.has(Tag::SetsMode));
             // Libraries ignore errors of the `CLIENT SETINFO` with which they begin, so their users would only see the connection close.
-            let is_unheard = *refused == Refused::Protected && request[0].eq_ignore_ascii_case(b"client");
-            if refused.is_last() && !is_unheard || is_followed || sets_mode {
+            let may_be_ignored = *refused == Refused::Protected && request[0].eq_ignore_ascii_case(b"client");
+            if refused.is_last() && !may_be_ignored || is_followed || sets_mode {
                 self.replies.close();
             }
         })

@@ -58,21 +58,21 @@ impl ConfigEdits {
     }
 }
 
-/// The parts of a config, which are applied separately.
+/// What a node records for its next start. The users and the settings of a config are applied separately.
 #[derive(Debug, Clone, Copy)]
-pub enum ConfigPart {
+pub enum RecordKind {
     Users,
     Settings,
-    /// No part of the config: the logins of its users that the cluster has replaced since the node's start.
+    /// The logins of configured users that the cluster has replaced since the node's start.
     ReplacedLogins,
 }
 
-impl ConfigPart {
+impl RecordKind {
     fn record(self) -> &'static str {
         match self {
-            ConfigPart::Users => "config-users",
-            ConfigPart::Settings => "config-settings",
-            ConfigPart::ReplacedLogins => "replaced-logins",
+            RecordKind::Users => "config-users",
+            RecordKind::Settings => "config-settings",
+            RecordKind::ReplacedLogins => "replaced-logins",
         }
     }
 }
@@ -97,9 +97,9 @@ impl ConfigRecord {
     }
 
     /// `None`: this is the node's first start with this directory, or the first since 0.4.0.
-    pub async fn last(&self, part: ConfigPart) -> Option<ConfigValues> {
+    pub async fn last(&self, kind: RecordKind) -> Option<ConfigValues> {
         let store = self.store.get()?.upgrade()?;
-        let read = with_store(&store, move |store| last_config(store, part.record())).await;
+        let read = with_store(&store, move |store| last_config(store, kind.record())).await;
         read.unwrap_or_else(|e| {
             tracing::warn!("cannot read the record of the last config, so edits since the last start don't take effect: {e}");
             None
@@ -107,10 +107,10 @@ impl ConfigRecord {
     }
 
     /// A failure is only logged, since a full disk must not keep a node from serving.
-    pub async fn keep(&self, part: ConfigPart, values: ConfigValues) {
+    pub async fn keep(&self, kind: RecordKind, values: ConfigValues) {
         let _one_at_a_time = self.writing.lock().await;
         if let Some(store) = self.store.get().and_then(Weak::upgrade)
-            && let Err(e) = with_store(&store, move |store| keep_config(store, part.record(), &values)).await
+            && let Err(e) = with_store(&store, move |store| keep_config(store, kind.record(), &values)).await
         {
             tracing::warn!(
                 "cannot persist the record of the config, so the next start may miss or repeat an edit: {e}"

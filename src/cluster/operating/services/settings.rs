@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
-use super::config_edits::{ConfigEdits, ConfigPart, ConfigRecord, ConfigValues};
+use super::config_edits::{ConfigEdits, ConfigRecord, ConfigValues, RecordKind};
 use crate::rpc::agreed::HOME;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -192,7 +192,7 @@ impl ClusterSettings {
 
     /// Lets the values that were edited in this node's config replace the stored ones. Tries until that has succeeded.
     pub async fn apply_config(&self, now: ConfigValues, record: &ConfigRecord) {
-        let before = record.last(ConfigPart::Settings).await;
+        let before = record.last(RecordKind::Settings).await;
         if before.as_ref() == Some(&now) {
             return;
         }
@@ -206,7 +206,7 @@ impl ClusterSettings {
             tracing::warn!("the edited settings of the config are not in effect yet: {error}");
             tokio::time::sleep(POLL_EVERY).await;
         }
-        record.keep(ConfigPart::Settings, now).await;
+        record.keep(RecordKind::Settings, now).await;
     }
 
     async fn store_edits(&self, before: &ConfigValues, now: &ConfigValues) -> Result<()> {
