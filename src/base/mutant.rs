@@ -80,6 +80,10 @@ with_faults_of_transactions! {
     ConfigEditRepeated "config-edit-repeated" "P18" Nodes;
     /// Nodes recognise each other only by the password, so one that has missed its change is cut off.
     MemberKeyUnused "member-key-unused" "P9" Nodes;
+    /// A new node serves before it has stored the member key, so a restart with another password cuts it off.
+    ServesWithoutMemberKey "serves-without-member-key" "P9" Nodes;
+    /// A start takes a password for a new edit of the config, although the cluster has had and replaced it since the last start.
+    ReplacedLoginsForgotten "replaced-logins-forgotten" "P18" Nodes;
     /// A node that knows of no users serves its clients without a confirmation that there are none.
     OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Nodes;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.
@@ -96,6 +100,8 @@ with_faults_of_transactions! {
     OldVolumeAccepted "old-volume-accepted" "P23" Nodes;
     /// A node is linked although its journal ends before a position that it has told a peer.
     ShortJournalAccepted "short-journal-accepted" "P2" Nodes;
+    /// The survivors of a recovery don't tell the lost nodes that their cluster has been replaced.
+    ReplacedClusterUntold "replaced-cluster-untold" "P27" Nodes;
     /// A node forgets the journal positions of its peers when it restarts.
     PositionsForgotten "positions-forgotten" "P2" Nodes;
     /// A node that is alone in its cluster map doesn't ask the nodes that claim it whether the cluster has grown since.

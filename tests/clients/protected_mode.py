@@ -177,8 +177,6 @@ def a_node_joins_only_with_the_current_password(machine: Machine) -> None:
     assert HOSTS[2] not in ask(REMOTE, "AUTH new", "QUORATE NODES")
     machine.node(2, f"--join {REMOTE}:{PEER}", requirepass="new")
     wait_serves(HOSTS[1], "AUTH new")
-    # A node stores the users a moment after it has got them. Until then, it has only its password to show.
-    wait_until("node 2 has stored the member key", lambda: b"member-key" in (machine.folder / "data2/store/db").read_bytes(), 60)
     assert ask(REMOTE, "AUTH new", "CONFIG SET requirepass newest") == "OK"
     machine.node(2, f"--join {REMOTE}:{PEER}", requirepass="new")
     wait_serves(HOSTS[1], "AUTH newest")

@@ -16,7 +16,7 @@ const SETTLE: Duration = Duration::from_secs(4);
 /// Time for a node to start. A change of the users may wait 11 s for a silent node.
 const START: Duration = Duration::from_secs(30);
 /// In the order in which they take effect.
-const PASSWORDS: [&str; 3] = ["first", "second", "third"];
+const PASSWORDS: [&str; 6] = ["initial", "first", "second", "third", "fourth", "fifth"];
 
 impl Profile {
     pub fn draw_credentials(_seed: u64, rng: &mut SmallRng) -> Profile {
@@ -30,11 +30,21 @@ impl Profile {
 impl World<'_> {
     pub fn have_passwords_change(&mut self) {
         let mut hosts = [0, 1, 2];
-        self.wait_until_refilled(&hosts);
-        self.run_for(SETTLE);
         hosts.shuffle(&mut self.rng);
         let [early, unchanged, late] = hosts;
-        let [first, second, third] = PASSWORDS;
+        let [initial, first, second, third, fourth, fifth] = PASSWORDS;
+
+        // A node of a new cluster gets a password as soon as it serves. Its peers know no such password yet.
+        while !self.succeeds(early, &[&["PING"]]) {
+            assert!(self.sim.elapsed() < START, "the cluster doesn't begin");
+        }
+        self.restart_with(early, initial, initial);
+        assert!(self.succeeds(
+            early,
+            &[&["AUTH", initial], &["CONFIG", "SET", "requirepass", ""]]
+        ));
+        self.wait_until_refilled(&hosts);
+        self.run_for(SETTLE);
 
         self.crash(late);
         self.run_for(SETTLE);
@@ -59,8 +69,15 @@ impl World<'_> {
         assert!(!self.serves(late, third), "a revoked password lets a node in");
         self.restart_with(late, third, third);
 
+        // A password goes into the cluster and into a config, and is then revoked only in the cluster.
+        for [old, new] in [[third, fourth], [fourth, fifth]] {
+            assert!(self.succeeds(late, &[&["AUTH", old], &["CONFIG", "SET", "requirepass", new]]));
+            self.run_for(SETTLE);
+        }
+        self.restart_with(late, fourth, fifth);
+
         // The checks at the end of a run don't log in.
-        assert!(self.succeeds(late, &[&["AUTH", third], &["CONFIG", "SET", "requirepass", ""]]));
+        assert!(self.succeeds(late, &[&["AUTH", fifth], &["CONFIG", "SET", "requirepass", ""]]));
     }
 
     fn serves(&mut self, host: usize, password: &str) -> bool {

@@ -69,6 +69,8 @@ hunts! {
     OF_CREDENTIALS {
         config_edit_repeated: 0, "a revoked password is back";
         member_key_unused: 0, "a member is cut off";
+        serves_without_member_key: 2, "a member is cut off";
+        replaced_logins_forgotten: 0, "a revoked password is back";
     }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";
@@ -113,6 +115,9 @@ hunts! {
         answers_overtake_messages: 0, "a message is out of order";
         unlocked_before_messages: 0, "a message is out of order";
         subscription_unannounced: 0, "a message is lost";
+    }
+    OF_RECOVERIES {
+        replaced_cluster_untold: 0, "a replaced cluster is back";
     }
     OF_NEIGHBOURS {
         empty_node_trusts_any_peer: 1, "a node is in a foreign cluster";

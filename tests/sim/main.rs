@@ -64,6 +64,7 @@ mod pipelines;
 mod process;
 mod profile;
 mod receipts;
+mod recovery;
 mod redelivery;
 mod resuming;
 mod rounds;

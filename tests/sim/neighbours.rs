@@ -56,7 +56,7 @@ impl World<'_> {
     }
 
     /// The name of the cluster whose keys a host serves.
-    fn served_at(&mut self, host: usize) -> Option<String> {
+    pub fn served_at(&mut self, host: usize) -> Option<String> {
         let reply = self.ask(async move { Client::new(client_address(host)).done(&["GET", "home"]).await });
         reply.map(|reply| text(&reply).unwrap_or_default())
     }
@@ -83,7 +83,7 @@ impl World<'_> {
         }
     }
 
-    fn wait_until_served(&mut self, host: usize, cluster: &str) {
+    pub fn wait_until_served(&mut self, host: usize, cluster: &str) {
         let end = self.sim.elapsed() + STEP;
         loop {
             if let Some(served) = self.served_at(host) {

@@ -146,6 +146,8 @@ pub enum Scenario {
     FirstPassword { pauses: bool },
     /// Passwords are changed by commands and in configs, while nodes restart (`credentials.rs`).
     Credentials,
+    /// A majority is given up by `quorate recover`, and returns (`recovery.rs`).
+    Recovered,
     /// The number of shards changes, beside random faults (`spreading.rs`).
     Spreading,
     /// The cluster chooses its number of shards (`sharding.rs`).
@@ -500,7 +502,7 @@ pub fn config(profile: &Profile) -> Config {
     }
     if matches!(
         profile.scenario,
-        Scenario::Orchestrated | Scenario::Outages | Scenario::Neighbours { .. }
+        Scenario::Orchestrated | Scenario::Outages | Scenario::Neighbours { .. } | Scenario::Recovered
     ) {
         // Its nodes start as those of `quorate server` do.
         config.is_dev = false;

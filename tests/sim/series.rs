@@ -255,6 +255,11 @@ series! {
         draw: Profile::draw_credentials,
         events: [],
     }
+    OF_RECOVERIES: lost_nodes_stay_out_after_a_recovery {
+        seeds: 2,
+        draw: Profile::draw_recoveries,
+        events: [],
+    }
     OF_PAUSES: clusters_stay_consistent_while_nodes_are_paused {
         seeds: 1,
         draw: Profile::draw_pauses,

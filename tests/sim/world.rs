@@ -261,6 +261,7 @@ impl World<'_> {
             Scenario::UsersCutOff => self.have_the_users_cut_off(),
             Scenario::FirstPassword { pauses } => self.have_a_first_password(pauses),
             Scenario::Credentials => self.have_passwords_change(),
+            Scenario::Recovered => self.have_lost_nodes_return(),
             Scenario::Spreading => self.have_shards_change(),
             Scenario::Sharding => self.have_shards_follow_the_load(),
         }

@@ -35,6 +35,8 @@ pub struct KnownUsers {
 #[derive(Debug)]
 struct Inner {
     users: watch::Sender<Arc<Users>>,
+    /// The users in the node's data directory, with which its next start begins.
+    stored: watch::Sender<Arc<Users>>,
     /// The version of `users`. Every request reads it.
     version: AtomicU64,
     /// See [`Users::are_set`], whether they have feeds, and whether that of Redis replicas is among them.
@@ -55,6 +57,7 @@ impl Default for KnownUsers {
         KnownUsers {
             inner: Arc::new(Inner {
                 users: watch::Sender::new(Arc::default()),
+                stored: watch::Sender::new(Arc::default()),
                 version: AtomicU64::new(0),
                 are_set: AtomicBool::new(false),
                 has_feeds: AtomicBool::new(false),
@@ -145,6 +148,18 @@ impl KnownUsers {
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Users>> {
         self.inner.users.subscribe()
+    }
+
+    /// The users in the node's data directory. They follow the newest ones within a tenth of a second.
+    #[must_use]
+    pub fn stored(&self) -> watch::Receiver<Arc<Users>> {
+        self.inner.stored.subscribe()
+    }
+
+    /// Notes that these users were read from the data directory, or are durable there.
+    pub(crate) fn note_stored(&self, users: Arc<Users>) {
+        self.learn(Arc::clone(&users));
+        self.inner.stored.send_replace(users);
     }
 
     /// Relies on the users up to a moment, which is at most [`LASTS`] after one at which there were none newer than this version. Has no effect

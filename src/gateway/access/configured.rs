@@ -16,8 +16,8 @@ use super::accounts::{Accounts, CONFIG_EDITS, DEFAULT};
 use super::changes::{Edit, change};
 use super::file;
 use super::user::{User, hashed};
-use quorate_base::Reply;
 use quorate_base::bounds::REPLACED_LOGINS_KEPT;
+use quorate_base::{Mutant, Reply, mutant};
 use quorate_cluster::findings::Fault;
 use quorate_cluster::{ConfigEdits, ConfigValues, Context, Node, RecordKind};
 use quorate_config::AccessSection;
@@ -175,6 +175,7 @@ impl Configured {
         let is_revoked = |key: &String| {
             let both = replaced.get(key).zip(self.values.get(key));
             both.is_some_and(|(list, login)| list.contains(login))
+                && !mutant::is(Mutant::ReplacedLoginsForgotten)
         };
         while is_edited || !self.closing(&Accounts::of(&node.users().get())).put.is_empty() {
             let edit = |accounts: &Accounts, edited: &BTreeSet<String>| {

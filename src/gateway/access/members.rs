@@ -28,6 +28,8 @@ use quorate_machine::users::Users;
 
 /// Pause before storing the member key is tried again.
 const PAUSE: Duration = Duration::from_secs(1);
+/// How long a node's first clients wait for the member key. The first coordinator may have no leader, or the disk may be full.
+const KEY_WAIT: Duration = Duration::from_secs(10);
 
 pub(crate) struct Members {
     configured: Configured,
@@ -110,8 +112,25 @@ impl Membership for Members {
     }
 }
 
+/// Waits until the member key is in the node's data directory. To be called before the node serves: operators take that as the sign that
+/// they may restart it or change the password, and after both, the key is all that it has in common with its peers.
+pub(crate) async fn await_member_key(node: &Node) {
+    quorate_host::spawn(create_key(node.clone()));
+    if mutant::is(Mutant::ServesWithoutMemberKey) {
+        return;
+    }
+    let mut stored = node.users().stored();
+    let has_key = stored.wait_for(|users| users.note(MEMBER_KEY).is_some());
+    if tokio::time::timeout(KEY_WAIT, has_key).await.is_err() {
+        tracing::warn!(
+            "this node has not yet stored the key by which members recognise each other. If it restarts before that, its config needs \
+             the cluster's current password"
+        );
+    }
+}
+
 /// Gives the cluster a member key, unless it has one. An open cluster needs it too, since a node may miss the first password.
-pub(crate) async fn create_key(node: Node) {
+async fn create_key(node: Node) {
     let edit = |accounts: &Accounts| {
         let key = || [(); 4].map(|()| format!("{:016x}", random_u64())).concat();
         let edit = Edit {

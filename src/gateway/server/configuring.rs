@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::access::configured::Configured;
-use crate::access::members::create_key;
+use crate::access::members::await_member_key;
 use quorate_cluster::Node;
 use quorate_config::Port;
 use quorate_host::Network;
@@ -34,6 +34,6 @@ pub(super) async fn configure(node: &Node, users: Configured, network: &dyn Netw
     let has_proofs = config.tls.covers(Port::Peer) || config.peers.secret_file.is_some();
     let own = config.node(node.id());
     if !has_proofs && own.is_ok_and(|own| !network.is_loopback(own.peer.ip())) {
-        quorate_host::spawn(create_key(node.clone()));
+        await_member_key(node).await;
     }
 }

@@ -107,6 +107,7 @@ impl Volumes {
         let former = self.former.lock();
         let given_up = peer.cluster_id.and_then(|id| former.get(&id));
         given_up.is_some_and(|nodes| nodes.as_ref().is_none_or(|nodes| nodes.contains(&peer.node)))
+            && !mutant::is(Mutant::ReplacedClusterUntold)
     }
 
     pub(super) fn own_position(&self) -> Option<JournalPosition> {

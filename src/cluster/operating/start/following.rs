@@ -43,12 +43,11 @@ impl Following {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         let (mut kept, mut followed) = (0, 0);
-        let mut kept_users = self.replicas.node_state.users.version();
         let mut kept_settings = 0;
         while !self.stopping.load(Ordering::Relaxed) {
             self.learn().await;
             let on_disk = async {
-                self.keep_newer_users(&mut kept_users).await;
+                self.keep_newer_users().await;
                 self.keep_newer_settings(&mut kept_settings).await;
                 let map = self.replicas.router.map().get();
                 // Before replicas are started or deleted, so that the next start expects those that it finds.
@@ -116,12 +115,14 @@ impl Following {
         }
     }
 
-    /// Keeps the users if they are newer than this version.
-    async fn keep_newer_users(&self, kept: &mut u64) {
-        if let Some(users) = self.replicas.node_state.users.newer_than(*kept) {
-            let version = users.version();
-            match with_store(&self.store, move |store| keep_users(store, &users)).await {
-                Ok(()) => *kept = version,
+    /// Keeps the users if they are newer than those in the data directory.
+    async fn keep_newer_users(&self) {
+        let known = &self.replicas.node_state.users;
+        let kept = known.stored().borrow().version();
+        if let Some(users) = known.newer_than(kept) {
+            let new = Arc::clone(&users);
+            match with_store(&self.store, move |store| keep_users(store, &new)).await {
+                Ok(()) => known.note_stored(users),
                 Err(e) => tracing::warn!("cannot persist the ACL users yet: {e}"),
             }
         }

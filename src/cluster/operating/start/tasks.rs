@@ -44,7 +44,7 @@ pub(super) async fn follow_map(
     let inner = &node.inner;
     node.config_record().open(store.clone());
     match with_store(store, last_users).await {
-        Ok(users) => node.users().learn(Arc::new(users.unwrap_or_default())),
+        Ok(users) => node.users().note_stored(Arc::new(users.unwrap_or_default())),
         // Without them, the node might serve clients who have no right to it.
         Err(e) => drop(fatal.send_replace(Some(format!("cannot read the last known users: {e}")))),
     }
