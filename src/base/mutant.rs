@@ -84,6 +84,8 @@ with_faults_of_transactions! {
     ServesWithoutMemberKey "serves-without-member-key" "P9" Nodes;
     /// A start takes a password for a new edit of the config, although the cluster has had and replaced it since the last start.
     ReplacedLoginsForgotten "replaced-logins-forgotten" "P18" Nodes;
+    /// A node serves in a cluster that the release before has never finalized, under rules that its code doesn't expect.
+    ServesUnderOldRules "serves-under-old-rules" "P11" Nodes;
     /// A node that knows of no users serves its clients without a confirmation that there are none.
     OpenNodesNeverDoubt "open-nodes-never-doubt" "P18" Nodes;
     /// A node sets its damaged files aside although too few of its peers are there to refill it.

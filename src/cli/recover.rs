@@ -146,9 +146,6 @@ fn report(salvaged: &Salvaged, lost: &BTreeSet<u64>) -> String {
     if salvaged.has_only_newcomers {
         text += "No surviving node is in the cluster's config file, so start only one lost node at first, and wait until it is ready.\n";
     }
-    if salvaged.finalizes {
-        text += "Recovery finalizes the cluster's upgrade: all nodes must run this release.\n";
-    }
     text
 }
 

@@ -1,7 +1,7 @@
 //! The values that settings have on this node. For each, the first of these counts:
 //!
 //! 1. what the cluster has stored, by `CONFIG SET` (`machine/settings.rs`; `services/settings.rs` keeps this node up to date)
-//! 2. what was set only in memory: by `DEBUG`, or by `CONFIG SET` before an upgrade from a release that stored nothing is final
+//! 2. what was set only in memory: by `DEBUG`
 //! 3. the config file, or what the node inherits in its place
 //! 4. Redis's default
 
@@ -102,15 +102,6 @@ impl Settings {
                 .unstored
                 .extend(changes.iter().map(|&(setting, value)| (setting, value.into())));
         });
-    }
-
-    /// The settings of `CONFIG` that were changed only in memory.
-    #[must_use]
-    pub(crate) fn unstored(&self) -> Vec<(Setting, SettingValue)> {
-        let unstored = self.sources.lock().unstored.clone().into_iter();
-        unstored
-            .filter(|(setting, _)| !setting.names().is_empty())
-            .collect()
     }
 
     /// The newest stored settings that this node knows.
@@ -352,7 +343,6 @@ mod tests {
             (settings.maxmemory(), settings.slowlog_log_slower_than()),
             (9, None)
         );
-        assert_eq!(settings.unstored(), [(Setting::Timeout, 3.into())]);
         let status = &settings.status()[0];
         assert_eq!((status.source, status.file.as_deref()), ("cluster", Some("7")));
 

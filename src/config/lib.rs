@@ -465,15 +465,6 @@ impl Config {
         (after > 0).then_some(after)
     }
 
-    /// The read mode as nodes of 0.1.0 compare it. Their leaders rely on all voters having the same one.
-    #[must_use]
-    pub fn reads(&self) -> String {
-        match self.cluster.reads {
-            Reads::Index | Reads::Local => "index".into(),
-            Reads::Lease => format!("lease, election_max_ms = {}", self.timeouts.election_max_ms),
-        }
-    }
-
     /// All settings that decide where keys are stored. Nodes compare it with each other and their data
     /// directory.
     #[must_use]

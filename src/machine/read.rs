@@ -12,7 +12,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use self::copy::{Moment, Part, PartStart, ShardCopy};
+pub use self::copy::{Part, PartStart, ShardCopy};
 use super::commands::Delivery;
 use super::feed::Page;
 use super::keyspace::{Stored, Value};

@@ -68,9 +68,6 @@ impl Rules {
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
     /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const NUMBERED_BATCHES: Rules = Rules::WHOLE_REPLIES;
-    /// All nodes keep the promises that read leases rest on, and none relies on openraft's leases. Of the same release as
-    /// [`Rules::WHOLE_REPLIES`].
-    pub const READ_LEASES: Rules = Rules::WHOLE_REPLIES;
     /// Long strings that are changed in part become [`Value::Chunked`](crate::values::Value::Chunked), hashes stay packed as long as in
     /// Redis, and `MEMORY USAGE` tells the size of compact keys. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const COMPACT_VALUES: Rules = Rules::WHOLE_REPLIES;
@@ -81,8 +78,6 @@ impl Rules {
     pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
     /// [`MapChange::Replicas`], and coordinators for nodes that join. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub const REPLICAS: Rules = Rules::WHOLE_REPLIES;
-    /// A change of the users is acknowledged only when a quorum of each shard has it. Of the same release as [`Rules::WHOLE_REPLIES`].
-    pub const USERS_AT_SHARDS: Rules = Rules::WHOLE_REPLIES;
     /// Options of Redis 8.8 and Valkey 9.1: `HSCAN … NOVALUES`, `ZSCAN … NOSCORES`, `BITOP DIFF` and its siblings, `BITCOUNT` without an
     /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`. Of the same release as [`Rules::WHOLE_REPLIES`].
     pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
@@ -146,8 +141,6 @@ impl Rules {
     pub(crate) const OWNERS_GIVE_UP: Rules = Rules::RELEASE_0_4;
     /// Shards tell each [`RetryReason`]. Of the same release as [`Rules::RELEASE_0_4`].
     const RETRY_REASONS: Rules = Rules::RELEASE_0_4;
-    /// All nodes know the messages about turns on disputed keys, and about a job's waits at its home.
-    pub const TURNS: Rules = Rules::RELEASE_0_4;
     /// [`Yield::Joined`]. Of the same release as [`Rules::RELEASE_0_4`].
     pub const JOINED_WRITES: Rules = Rules::RELEASE_0_4;
     /// Each request of a log entry has its own random numbers. Of the same release as [`Rules::RELEASE_0_4`].
@@ -156,8 +149,6 @@ impl Rules {
     pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
     /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const LEDGERS: Rules = Rules::RELEASE_0_4;
-    /// All nodes place leaders by zones and distances. An older one would hand them back. Of the same release as [`Rules::RELEASE_0_4`].
-    pub const MEASURED_LEADERS: Rules = Rules::RELEASE_0_4;
     /// [`Why::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The rules of release 0.5.0.
@@ -173,8 +164,9 @@ impl Rules {
     pub const RECORDED_PAGES: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
-    /// The newest rules of the oldest release whose nodes link with this one's (`WIRE_VERSION_OLDEST`). An upgrade begins under them.
-    pub const KNOWN_TO_ALL: Rules = Rules::REDIS_8;
+    /// The newest rules of the release before, and so the oldest under which a node serves clients. All nodes that can link with this one
+    /// know them, so it moves a cluster with older ones to these when it starts (`cluster/operating/start/rules.rs`).
+    pub const KNOWN_TO_ALL: Rules = Rules::RELEASE_0_4;
 
     /// As [`Rules::NEWEST`], unless a test lets this node pretend to be another release.
     #[must_use]

@@ -9,7 +9,7 @@ use super::feed::{self, Queues};
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Record, Slot, Value};
 use super::map::ClusterMap;
 use super::members::Claims;
-use super::sessions::{Record as SessionRecord, SessionSection, Sessions};
+use super::sessions::{Record as SessionRecord, SessionSection};
 use super::settings::StoredSettings;
 use super::shard::{Answered, Head, Shard};
 use super::slots::SlotState;
@@ -24,13 +24,8 @@ use quorate_base::{Mutant, mutant};
 /// rules, 9 one database, no map, no users and no slots that move, 10 no settings, no batches, no uses of keys, no chunked
 /// strings and no feeds, 11 nothing of rules 5, 12 nothing of rules 6, 13 nothing of rules 7. All others are refused.
 const FORMAT_VERSION: u32 = 14;
-/// A state that needs nothing newer is written in an older format, so that the program from before an upgrade can still read it.
+/// A state from before rules 7 is written in this format, so that the release before can read it until the upgrade is final.
 const FORMAT_OF_RELEASE_0_4: u32 = 13;
-const FORMAT_WITH_SESSIONS_IN_HEAD: u32 = 12;
-const FORMAT_WITHOUT_SEGMENTS: u32 = 11;
-const FORMAT_WITHOUT_SETTINGS: u32 = 10;
-const FORMAT_WITH_ONE_DATABASE: u32 = 9;
-const FORMAT_WITHOUT_RULES: u32 = 8;
 const FORMAT_OLDEST: u32 = 4;
 
 /// Each section begins with its length, in this many bytes.
@@ -48,7 +43,7 @@ enum Section<S, H, C, M, L> {
     More(M),
     /// The function libraries. Left out if there never were any.
     Libraries(L),
-    /// The rules for the next log entry. Left out for the first rules.
+    /// The rules for the next log entry. Without this section, they are the first ones.
     Rules(Rules),
     /// The following keys belong to this database. Before the first such section, they belong to database 0.
     Database {
@@ -106,7 +101,7 @@ impl Machine {
                     slots: Box::new(shard.slots().clone()),
                     databases: keyspace.freeze(),
                     queues: keyspace.queues.clone(),
-                    has_uses: keyspace.access.is_needed() && keyspace.rules >= Rules::SHARED_USES,
+                    has_uses: keyspace.access.is_needed(),
                 }
             }
             Machine::Coordinator(coordinator) => {
@@ -205,30 +200,11 @@ impl Frozen {
         }
     }
 
-    /// The oldest format that has all that this state needs.
     fn format(&self) -> u32 {
-        match self {
-            _ if self.rules() >= Rules::RELEASE_0_5 => FORMAT_VERSION,
-            _ if self.rules() >= Rules::RELEASE_0_4 => FORMAT_OF_RELEASE_0_4,
-            Frozen::Coordinator(coordinator)
-                if coordinator.settings().version() > 0 || !coordinator.claims.is_empty() =>
-            {
-                FORMAT_WITHOUT_SEGMENTS
-            }
-            Frozen::Shard { rules, .. } if *rules >= Rules::SEGMENTS => FORMAT_WITH_SESSIONS_IN_HEAD,
-            Frozen::Shard { rules, .. } if *rules >= Rules::COMPACT_VALUES => FORMAT_WITHOUT_SEGMENTS,
-            Frozen::Shard { databases, slots, .. }
-                if !databases.iter().all(FrozenDatabase::is_plain) || !slots.is_new() =>
-            {
-                FORMAT_WITHOUT_SETTINGS
-            }
-            Frozen::Coordinator(coordinator)
-                if coordinator.map().is_some() || coordinator.users().version() > 0 =>
-            {
-                FORMAT_WITHOUT_SETTINGS
-            }
-            _ if self.rules() > Rules::FIRST => FORMAT_WITH_ONE_DATABASE,
-            _ => FORMAT_WITHOUT_RULES,
+        if self.rules() >= Rules::RELEASE_0_5 {
+            FORMAT_VERSION
+        } else {
+            FORMAT_OF_RELEASE_0_4
         }
     }
 
@@ -244,23 +220,21 @@ impl Frozen {
             put(&framed)
         };
         write(&Section::Format(self.format()))?;
-        if self.rules() > Rules::FIRST {
-            write(&Section::Rules(self.rules()))?;
-        }
+        write(&Section::Rules(self.rules()))?;
         match self {
             Frozen::Coordinator(coordinator) => write_coordinator(*coordinator, &mut write),
             Frozen::Shard {
-                rules,
                 mut head,
                 libraries,
                 slots,
                 databases,
                 has_uses,
                 queues,
+                ..
             } => {
-                let sessions = taken_apart(&mut head.sessions, rules);
+                let sessions = std::mem::take(&mut head.sessions);
                 write(&Section::Shard(&head))?;
-                for section in sessions.iter().flat_map(Sessions::sections) {
+                for section in sessions.sections() {
                     write(&Section::Replies(section))?;
                 }
                 if let Some(version) = head.before_sweeps {
@@ -301,18 +275,13 @@ enum Piece<'a> {
 type Out<'a> =
     Section<&'a [(Text<'a>, Piece<'a>)], &'a Head, &'a Coordinator, (Text<'a>, Value), &'a Libraries>;
 
-/// Takes a reply table out of its head, if it has sections of its own under these rules.
-fn taken_apart<T: SessionRecord>(table: &mut Sessions<T>, rules: Rules) -> Option<Sessions<T>> {
-    (rules >= Rules::LASTING_SESSIONS).then(|| std::mem::take(table))
-}
-
 fn write_coordinator<E>(
     mut coordinator: Coordinator,
     write: &mut impl FnMut(&Out<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let outcomes = taken_apart(&mut coordinator.outcomes, coordinator.rules);
+    let outcomes = std::mem::take(&mut coordinator.outcomes);
     write(&Section::Coordinator(&coordinator))?;
-    for section in outcomes.iter().flat_map(Sessions::sections) {
+    for section in outcomes.sections() {
         write(&Section::Outcomes(section))?;
     }
     if let Some(map) = coordinator.map() {

@@ -310,7 +310,6 @@ mod tests {
                 network: Arc::new(Tcp),
                 peers: peers.clone(),
                 layout: String::new(),
-                reads: String::new(),
                 threads: 1,
                 election_min: Duration::ZERO,
             });

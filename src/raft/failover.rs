@@ -21,7 +21,6 @@ use super::links::link::Links;
 use super::links::wire::{Call, LinkError, Return};
 use super::{Group, LogId, Vote, format};
 use quorate_base::{Mutant, NodeId, mutant};
-use quorate_machine::{Machine, Rules};
 
 /// A link to a living node is back within this time.
 const GRACE: Duration = Duration::from_millis(150);
@@ -97,11 +96,7 @@ impl Group {
         quorate_base::fail_point!("no-early-election", |_| None);
         let (inner, me) = (&self.inner, self.inner.shared.node);
         let vote = inner.journal.with(inner.id.number(), |log| log.vote.clone())?;
-        // A leader of an earlier release may rely on the election timeout for its reads.
-        if !self.stands()
-            || self.peek(Machine::rules) < Rules::READ_LEASES
-            || !self.has_lost(links, &vote).await
-        {
+        if !self.stands() || !self.has_lost(links, &vote).await {
             return None;
         }
         let (members, last) = (inner.shared.members.now(), self.last_log_id().await);

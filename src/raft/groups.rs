@@ -9,21 +9,18 @@ use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use openraft::Snapshot;
-use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use super::disk_space::DiskSpace;
 use super::format::Appended;
 use super::gathering::Gathering;
 use super::group::Group;
-use super::links::guards;
 use super::links::incoming::{Incoming, Taken};
 use super::links::link::{Dispatch, Links, Responder, ServiceHandler};
 use super::links::wire::{Call, Return, SnapshotPart};
 use super::stalled_calls::StalledCalls;
 use super::state::figures::Figures;
 use super::state::shared::Latest;
-use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
+use quorate_base::{GroupId, Millis, NodeId};
 use quorate_storage::Snapshots;
 
 /// The registry of this node's groups.
@@ -40,8 +37,6 @@ pub struct Groups {
     stalled_calls: StalledCalls,
     /// True while the node lacks its earlier votes, because its data directory was emptied. It must not grant any then.
     refilling: AtomicBool,
-    /// Until this time, leaders of 0.1.0 may rely on leases that the previous process of this node has granted.
-    leased_until: Mutex<Option<Instant>>,
 }
 
 impl Groups {
@@ -59,7 +54,6 @@ impl Groups {
             incoming: Incoming::new(snapshots),
             stalled_calls: StalledCalls::new(),
             refilling: AtomicBool::new(refilling),
-            leased_until: Mutex::new(None),
         });
         links.set_dispatch(Arc::new(Handle(Arc::clone(&groups))));
         groups
@@ -165,38 +159,6 @@ impl Groups {
         self.refilling.load(Ordering::Relaxed)
     }
 
-    /// Refuses votes until this time. The node's previous process may have granted leases up to then, which aren't stored on disk.
-    pub fn lease_until(&self, until: Instant) {
-        if mutant::is(Mutant::LeaseForgottenAtRestart) {
-            return;
-        }
-        *self.leased_until.lock() = Some(until);
-    }
-
-    /// Waits until all leases have ended that the node's previous process may have granted.
-    pub async fn lease_over(&self) {
-        let until = *self.leased_until.lock();
-        if let Some(until) = until {
-            tokio::time::sleep_until(until).await;
-        }
-    }
-
-    fn has_forgotten_votes(&self) -> Option<&'static str> {
-        self.is_refilling()
-            .then_some("this node is being refilled and grants no vote")
-    }
-
-    fn withholds_votes(&self) -> Option<&'static str> {
-        if let Some(why) = self.has_forgotten_votes() {
-            return Some(why);
-        }
-        let leased = self
-            .leased_until
-            .lock()
-            .is_some_and(|until| Instant::now() < until);
-        leased.then_some("this node has restarted less than a lease ago and grants no vote yet")
-    }
-
     /// Refuses votes from now on, because the node has lost its earlier votes.
     pub fn refill(&self) {
         self.refilling.store(true, Ordering::Relaxed);
@@ -209,17 +171,20 @@ impl Groups {
 
     /// Why this node must refuse a call that asks for a vote.
     fn refuses_to_vote(&self, group: &Group, call: &Call) -> Option<&'static str> {
-        let (why, last) = match call {
-            Call::Vote(_, rpc) | Call::PreVote(_, rpc) => (self.withholds_votes(), rpc.last_log_id),
-            Call::LeaderLost(_, _, last) => (self.withholds_votes(), *last),
+        let while_refilling = || {
+            self.is_refilling()
+                .then_some("this node is being refilled and grants no vote")
+        };
+        let last = match call {
+            Call::Vote(_, rpc) | Call::PreVote(_, rpc) => rpc.last_log_id,
+            Call::LeaderLost(_, _, last) => *last,
             // A promise counts like a vote.
-            Call::Lease(..) => return self.has_forgotten_votes(),
-            // The next leader votes for itself at once, even while elections are disabled here. Leases are no obstacle: the only leader
-            // that can have one is the one that gives up its leadership.
-            Call::TransferLeader(..) => (self.has_forgotten_votes(), None),
+            Call::Lease(..) => return while_refilling(),
+            // The next leader votes for itself at once, even while elections are disabled here.
+            Call::TransferLeader(..) => None,
             _ => return None,
         };
-        why.or_else(|| group.withholds_votes(last))
+        while_refilling().or_else(|| group.withholds_votes(last))
     }
 
     async fn take_part(&self, from: NodeId, group: &Group, part: SnapshotPart) -> Return {
@@ -284,9 +249,6 @@ impl Groups {
             return refused(why);
         }
         match call {
-            Call::Append(_, rpc) if guards::has_later_commit(&rpc) => {
-                refused("the commit index is that of a later leader".into())
-            }
             Call::Append(_, rpc) => raft.append_entries(rpc).await.map_or_else(
                 |e| refused(e.to_string()),
                 |result| Return::Append(Appended::of(&result)),

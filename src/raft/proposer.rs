@@ -37,7 +37,7 @@ use quorate_base::bounds::BATCH_REQUESTS_MAX;
 use quorate_base::codec::{self, CodecError};
 use quorate_base::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_MAX};
 use quorate_host::{elsewhere, random_u64};
-use quorate_machine::{Batch, Body, Condition, Origin, Request, Room, Rules, Shard};
+use quorate_machine::{Batch, Body, Condition, Origin, Request, Room, Shard};
 use quorate_txn::sequencer::{Hold, LockedReads, Sequenced, Sequencer, View};
 
 /// A request for the log, and where its response goes.
@@ -318,10 +318,9 @@ impl Proposer {
         if !requests.iter().any(Request::needs_room) {
             return None;
         }
-        let from = self.shared.with(|state| {
-            let shard = state.machine.as_shard()?;
-            (state.machine.rules() >= Rules::ROOM).then(|| shard.used_memory())
-        })?;
+        let from = self
+            .shared
+            .with(|state| Some(state.machine.as_shard()?.used_memory()))?;
         let room = self.admission.room(self.shared.group);
         (room != Room::UNLIMITED).then_some(Body::Room { room, from })
     }

@@ -37,7 +37,6 @@ use sketch::{At, Sketch, Standing, exchange, is_shard};
 pub use waiting::{HeldUp, Waiting, waits};
 
 use quorate_base::{Millis, Mutant, NodeId, mutant};
-use quorate_machine::Rules;
 use quorate_machine::map::{ClusterMap, MapChange, Move, Why};
 
 /// Moves towards one node at a time. A replica arrives as a snapshot, and is written to the disk that the node's other replicas sync their
@@ -87,11 +86,8 @@ impl Seen {
         away.is_some_and(|away| self.replace_after_ms.is_some_and(|after| away >= after))
     }
 
-    fn is_long_sick(&self, map: &ClusterMap, node: NodeId) -> bool {
-        let since = self
-            .sick
-            .get(&node)
-            .filter(|_| Rules::from(map.version) >= Rules::SICK_MOVES);
+    fn is_long_sick(&self, node: NodeId) -> bool {
+        let since = self.sick.get(&node);
         since.is_some_and(|since| self.now >= since + SICK_MS) && !mutant::is(Mutant::SickNodesKeepReplicas)
     }
 

@@ -4,7 +4,8 @@ use bytes::Bytes;
 use quorate_base::{AttemptId, GroupId, Millis, Reply, RequestId, TxnId};
 use quorate_machine::{
     Age, Batch, Body, Command, Condition, Decide, Decision, Finish, Machine, Mode, No, Origin, Prepare, Read,
-    ReadOutcome, Refusal, Request, RequestOption, Response, Rules, Seen, Ticket, Vote, commands, scope_of,
+    ReadOutcome, Refusal, Request, RequestOption, Response, Rules, Seen, ShardCopy, SlotSet, SlotStep,
+    Ticket, Vote, commands, scope_of,
 };
 
 /// A state machine with the index of its last log entry and the time on its leader's clock.
@@ -102,6 +103,18 @@ impl Talk {
 
     pub fn state(&self) -> &quorate_machine::Shard {
         self.machine.as_shard().expect("a shard")
+    }
+
+    /// Closes all slots, and copies the shard as for a backup.
+    pub fn copy(&mut self) -> ShardCopy {
+        let (id, slots) = (u64::MAX, SlotSet::all());
+        self.ask(Request::anonymous(Body::Slots(Box::new(SlotStep::Close {
+            id,
+            slots,
+        }))));
+        let copy = self.state().copy(id).expect("no transaction is open");
+        self.ask(Request::anonymous(Body::Slots(Box::new(SlotStep::Reopen { id }))));
+        copy
     }
 
     pub fn digest(&self) -> u32 {

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 use super::{Execution, Plan};
 use quorate_base::{GroupId, RequestId};
 use quorate_machine::commands::Sharing;
-use quorate_machine::{Command, Condition, ReplySize, Rules, SessionOwner, Touches};
+use quorate_machine::{Command, Condition, SessionOwner, Touches};
 
 /// Larger transactions are not merged with others.
 const MERGED_BYTES_MAX: usize = 64 << 10;
@@ -34,9 +34,6 @@ pub enum Route {
 
 /// What the gateway knows beside the request. It decides only how fast a request is, never its result.
 pub trait Situation {
-    /// The rules that all groups follow.
-    fn rules(&self) -> Rules;
-
     /// Whether the shards of these keys have leaders. A request that waits for one would hold up those that run with it.
     fn are_led(&self, keys: &[&Bytes]) -> bool;
 
@@ -47,10 +44,6 @@ pub trait Situation {
     fn plan(&self, request: &Execution) -> Option<Plan>;
     /// The shard that can run the command alone, by the newest map.
     fn shard_of(&self, command: &Command) -> Option<u16>;
-    /// Whether the shards may publish keyspace events.
-    fn has_events(&self) -> bool;
-    /// Whether the cluster has change feeds or Redis replicas.
-    fn has_feeds(&self) -> bool;
 }
 
 /// `plan` is `None` if the commands can't be split by shard.
@@ -136,10 +129,7 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         }
     };
     let is_small = || commands.iter().map(Command::weight).sum::<usize>() <= MERGED_BYTES_MAX;
-    if !commands.iter().all(allows)
-        || batch != Batch::Computed && !is_small()
-        || !do_rules_allow(request, batch, situation)
-    {
+    if !commands.iter().all(allows) || batch != Batch::Computed && !is_small() {
         return false;
     }
     if batch == Batch::LockingReads {
@@ -154,28 +144,6 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         }
     }
     !request.never_holds() && situation.are_led(&keys)
-}
-
-/// During an upgrade, the shards may still follow rules under which the request can't be in such a batch.
-fn do_rules_allow(request: &Execution, batch: Batch, situation: &impl Situation) -> bool {
-    let rules = situation.rules();
-    if rules >= Rules::SEGMENTS {
-        return true;
-    }
-    let publishes = |command: &Command| {
-        situation.has_events() && command.is_write() || matches!(command, Command::Publish { .. })
-    };
-    // Shards can't tell the transactions of a commit apart yet.
-    let needs_segments = batch != Batch::LockingReads && situation.has_feeds()
-        || batch != Batch::Computed
-            && (request.is_all_or_nothing() || request.commands.iter().any(publishes));
-    // The large replies of one transaction would displace those of others.
-    let is_long = |command: &Command| command.reply_size() != ReplySize::Short;
-    let needs_whole_replies =
-        batch == Batch::LockingReads || batch == Batch::Planned && request.commands.iter().any(is_long);
-    !needs_segments
-        && (request.id.is_none() || rules >= Rules::NUMBERED_BATCHES)
-        && (!needs_whole_replies || rules >= Rules::WHOLE_REPLIES)
 }
 
 /// The coordinator that a client's number names, among the first `count` ones.
@@ -202,10 +170,6 @@ mod tests {
     struct Usual;
 
     impl Situation for Usual {
-        fn rules(&self) -> Rules {
-            Rules::NEWEST
-        }
-
         fn are_led(&self, keys: &[&Bytes]) -> bool {
             keys.iter().all(|key| key[0] != b'9')
         }
@@ -224,14 +188,6 @@ mod tests {
             let keys = Optimistic::keys(std::slice::from_ref(command))?;
             let is_on_one = keys.iter().all(|key| key[0] == keys[0][0]);
             is_on_one.then(|| u16::from(keys[0][0] - b'0'))
-        }
-
-        fn has_events(&self) -> bool {
-            false
-        }
-
-        fn has_feeds(&self) -> bool {
-            false
         }
     }
 

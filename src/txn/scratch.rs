@@ -76,7 +76,7 @@ impl Scratch {
 
     /// Commits the effects of each transaction, for feeds. Otherwise a key that several have written is committed once.
     pub fn keep_apart(&mut self) {
-        self.apart = (self.keyspace.rules >= Rules::SEGMENTS).then(Default::default);
+        self.apart = Some(Default::default());
     }
 
     /// Which of the commands of [`Scratch::commit`] belong to which transaction. Empty unless they are kept apart.

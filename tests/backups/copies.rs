@@ -11,7 +11,7 @@ use quorate::machine::commands::{self, Where};
 use quorate::machine::rdb::file::{Dialect, FileWriter};
 use quorate::machine::rdb::load;
 use quorate::machine::{
-    Body, Command, Mode, Moment, PartStart, Request, Response, ShardCopy, SlotSet, SlotStep, Terms,
+    Body, Command, Mode, PartStart, Request, Response, ShardCopy, SlotSet, SlotStep, Terms,
 };
 
 use quorate::machine::values::Text;
@@ -20,7 +20,6 @@ use quorate::machine::values::stream::{self, Id};
 use test_support::talk::{Talk, attempt, finish, first_phase, prepare};
 
 const EXPIRES: Millis = 5000;
-const ANY: Moment = Moment::Since(u64::MAX);
 
 /// `SET key value` in a database.
 fn set(database: u16, key: &str, value: Vec<u8>, more: &[&str]) -> Command {
@@ -86,7 +85,7 @@ fn for_valkey(commands: &str) -> (ShardCopy, Vec<u8>, Entry) {
     let mut talk = Talk::shard();
     talk.run(commands);
     close(&mut talk, 1);
-    let copy = talk.state().copy(Moment::Closed(1)).expect("a copy");
+    let copy = talk.state().copy(1).expect("a copy");
     let mut file = FileWriter::begin_for(0, Dialect::Valkey);
     file.add(
         &copy
@@ -153,7 +152,7 @@ fn each_key_is_in_one_part() {
     }
     run(&mut talk, vec![set(0, "large", noise(2 * COPY_PART_BYTES), &[])]);
     all.insert((0, "large".into()), noise(2 * COPY_PART_BYTES));
-    let copy = talk.state().copy(ANY).expect("nothing is locked");
+    let copy = talk.copy();
     assert_eq!(copy.sizes(), [(0, 3001), (3, 5), (7, 1)].into());
     let (entries, parts) = entries(&copy);
     assert!(parts >= 5, "{parts}");
@@ -171,7 +170,7 @@ fn each_key_is_in_one_part() {
 fn later_writes_are_not_in_a_copy() {
     let mut talk = Talk::shard();
     talk.run("SET a 1; SET b 1");
-    let copy = talk.state().copy(ANY).expect("nothing is locked");
+    let copy = talk.copy();
     talk.run("SET a 2; DEL b; SET c 1");
     assert_eq!(names(&copy), ["a", "b"]);
     let (entries, _) = entries(&copy);
@@ -188,22 +187,16 @@ fn a_closed_shard_is_copied_when_its_transactions_are_decided() {
     let mut talk = Talk::shard();
     talk.run("SET a 1");
     talk.ask(first_phase(prepare(attempt(1, 1), "SET b 1")));
-    assert!(talk.state().copy(Moment::Closed(7)).is_none(), "it is open");
+    assert!(talk.state().copy(7).is_none(), "it is open");
     assert_eq!(close(&mut talk, 7), Response::Done);
-    assert!(
-        talk.state().copy(Moment::Closed(7)).is_none(),
-        "a transaction is open"
-    );
+    assert!(talk.state().copy(7).is_none(), "a transaction is open");
     talk.entry(vec![finish(attempt(1, 1), true)]);
-    assert!(
-        talk.state().copy(Moment::Closed(8)).is_none(),
-        "somebody else has closed it"
-    );
-    let copy = talk.state().copy(Moment::Closed(7)).expect("nothing changes it");
+    assert!(talk.state().copy(8).is_none(), "somebody else has closed it");
+    let copy = talk.state().copy(7).expect("nothing changes it");
     assert_eq!(names(&copy), ["a", "b"]);
     assert_eq!(close(&mut talk, 7), Response::Done);
     assert_eq!(step(&mut talk, SlotStep::Reopen { id: 7 }), Response::Done);
-    assert!(talk.state().copy(Moment::Closed(7)).is_none());
+    assert!(talk.state().copy(7).is_none());
 }
 
 #[test]
@@ -216,30 +209,17 @@ fn a_shard_that_has_opened_by_itself_is_not_closed_again_for_the_same_backup() {
 }
 
 #[test]
-fn an_open_shard_is_copied_without_transactions_that_come_later() {
-    let mut talk = Talk::shard();
-    talk.run("SET a 1");
-    talk.ask(first_phase(prepare(attempt(1, 1), "SET b 1")));
-    assert!(talk.state().copy(Moment::Since(talk.index)).is_none());
-    let earlier = talk
-        .state()
-        .copy(Moment::Since(talk.index - 1))
-        .expect("that transaction came later");
-    assert_eq!(names(&earlier), ["a"]);
-}
-
-#[test]
 fn a_key_has_its_expiry_until_the_log_says_that_it_has_expired() {
     let mut talk = Talk::shard();
     run(
         &mut talk,
         vec![set(0, "a", b"1".to_vec(), &["PXAT", &EXPIRES.to_string()])],
     );
-    let copy = talk.state().copy(ANY).expect("nothing is locked");
+    let copy = talk.copy();
     let (entries, _) = entries(&copy);
     assert_eq!(entries.first().map(|entry| entry.expires), Some(EXPIRES));
     talk.now = EXPIRES + 1;
     talk.run("SET b 1");
-    let copy = talk.state().copy(ANY).expect("nothing is locked");
+    let copy = talk.copy();
     assert_eq!(names(&copy), ["b"]);
 }

@@ -9,7 +9,7 @@ use quorate_machine::commands::{
     FeedCommand, LOAN_MS, Lend, Loan, LoanStep, STEP_LOAN_MS, parsed, step_loan_id,
 };
 use quorate_machine::rdb::file::{Dialect, FileWriter};
-use quorate_machine::{Command, Effects, Moment, PartStart, Response, Rules};
+use quorate_machine::{Command, Effects, PartStart, Response, Rules};
 use quorate_txn::Scratch;
 
 use crate::machine::digest::thawed;
@@ -222,8 +222,8 @@ fn feeds_get_the_pop_and_the_return_but_no_ledger() {
 }
 
 /// The keys of a shard, as a file of this dialect has them.
-fn in_file(talk: &Talk, dialect: Dialect) -> Vec<u8> {
-    let copy = talk.state().copy(Moment::Since(u64::MAX)).expect("a copy");
+fn in_file(talk: &mut Talk, dialect: Dialect) -> Vec<u8> {
+    let copy = talk.copy();
     let (mut file, mut next) = (FileWriter::part(0), Some(PartStart::default()));
     while let Some(from) = next {
         let part = copy.part_for(from, dialect).expect("it can be encoded");
@@ -242,20 +242,20 @@ fn a_backup_has_the_elements_of_overdue_loans_and_a_replica_gets_them_later() {
     ] {
         let mut talk = Talk::shard();
         talk.run(fill);
-        let whole = in_file(&talk, Dialect::Backup);
+        let whole = in_file(&mut talk, Dialect::Backup);
         for (id, pop) in (1..).zip(pops) {
             reply(&mut talk, lend(id, pop));
         }
-        let popped = in_file(&talk, Dialect::Redis);
+        let popped = in_file(&mut talk, Dialect::Redis);
         assert_eq!(
-            in_file(&talk, Dialect::Backup),
+            in_file(&mut talk, Dialect::Backup),
             popped,
             "{fill}: they are on their way"
         );
         talk.now += LOAN_MS / 2;
         talk.ask(sweep());
-        assert_eq!(in_file(&talk, Dialect::Backup), whole, "{fill}");
-        assert_eq!(in_file(&talk, Dialect::Redis), popped, "{fill}");
+        assert_eq!(in_file(&mut talk, Dialect::Backup), whole, "{fill}");
+        assert_eq!(in_file(&mut talk, Dialect::Redis), popped, "{fill}");
     }
 }
 

@@ -377,8 +377,15 @@ fn an_upgraded_table_keeps_its_replies_and_watermarks() {
             );
             let figures = talk.machine.session_figures();
             assert_eq!(
-                (figures.live, figures.upgraded),
-                (1, (rules == Rules::NEWEST).then_some(talk.now))
+                (figures.live, talk.machine.sessions_upgraded_at()),
+                (
+                    1,
+                    Some(if rules == Rules::NEWEST {
+                        talk.now
+                    } else {
+                        u64::MAX
+                    })
+                )
             );
         }
     }

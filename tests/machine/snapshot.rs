@@ -2,9 +2,7 @@
 
 use quorate_base::Millis;
 use quorate_base::limits::{BULK_BYTES_MAX, FRAME_BYTES_MAX, SNAPSHOT_SECTION_BYTES};
-use quorate_machine::{
-    Decision, Frozen, Machine, Moment, Read, ReadOutcome, Request, Response, Rules, Thaw, Ticket,
-};
+use quorate_machine::{Decision, Frozen, Machine, Read, ReadOutcome, Request, Response, Rules, Thaw, Ticket};
 
 use test_support::talk::*;
 
@@ -255,7 +253,7 @@ fn a_large_slot_is_split_into_several_sections() {
     assert_eq!(other.running_digest().ok(), talk.machine.running_digest().ok());
 }
 
-/// A reply table can be larger than any message between nodes. Under the rules of 0.3.0, it is one section.
+/// A reply table can be larger than any message between nodes.
 #[test]
 #[ignore = "extended suite"]
 fn a_reply_table_larger_than_any_message_can_be_restored() {
@@ -277,9 +275,10 @@ fn restore_a_large_reply_table(rules: Rules) {
         "{sizes:?}"
     );
     let is_split = sizes.iter().all(|size| *size < FRAME_BYTES_MAX);
-    assert_eq!(is_split, rules >= Rules::LASTING_SESSIONS, "{sizes:?}");
+    assert!(is_split, "{sizes:?}");
     let other = thaw_sections(&sections);
     assert_eq!(other.digest().ok(), talk.machine.digest().ok());
+    assert_eq!(other.running_digest().ok(), talk.machine.running_digest().ok());
 }
 
 /// Its keys aren't absent, only missing until the snapshot is loaded.
@@ -304,7 +303,6 @@ fn an_unloaded_shard_holds_no_keys_and_answers_no_read() {
     };
     assert_eq!(talk.machine.read(&values, time, u64::MAX), ReadOutcome::Locked);
     assert_eq!(talk.machine.read_committed(&values, time), None);
-    assert!(talk.state().copy(Moment::Since(talk.index)).is_none());
 }
 
 #[cfg(any(feature = "mutants", debug_assertions))]

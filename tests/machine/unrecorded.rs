@@ -7,7 +7,7 @@ use bytes::Bytes;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{Error, GroupId, Reply, codec};
 use quorate_machine::{
-    Body, Command, Condition, Decision, Prepare, Request, Response, Rules, Staged, Terms, Vote, scope_of,
+    Body, Command, Condition, Decision, Prepare, Request, Response, Staged, Terms, Vote, scope_of,
 };
 use quorate_txn::{
     Answer, Commit, Coordinator, Effect, Execution, Job, Next, Number, Outcome, Part, Plan, Scratch, Tried,
@@ -69,12 +69,12 @@ struct Prepared {
 }
 
 impl Prepared {
-    fn new(texts: &[&str], rules: Rules) -> Prepared {
+    fn new(texts: &[&str]) -> Prepared {
         mutate();
         let mut jobs: Vec<Job> = texts.iter().copied().map(job).collect();
         let commit = match &mut jobs[..] {
-            [one] => Commit::of(&one.request, one.plan.as_mut().expect("a plan"), rules),
-            all => Commit::of_plans(all.iter_mut(), rules),
+            [one] => Commit::of(&one.request, one.plan.as_mut().expect("a plan")),
+            all => Commit::of_plans(all.iter_mut()),
         };
         let part = |(&shard, work): (&u16, &Work)| Part {
             shard: GroupId::Shard(shard),
@@ -96,7 +96,7 @@ impl Prepared {
         leader.begin(begun, 0);
         leader.staged(attempt, &staged(), 0);
         let vote = |(shard, work): (&u16, &Work)| {
-            let mut talk = Talk::under(SHARD, rules);
+            let mut talk = Talk::shard();
             talk.run(&format!("SETRANGE {shard}page {MIB} x"));
             let first = talk.ask(first_phase(Prepare {
                 terms: work.terms.clone(),
@@ -172,25 +172,20 @@ fn counted(n: i64) -> Next {
 fn reads_store_few_bytes_alone_and_beside_writes() {
     let page = Reply::Bulk(Bytes::from([&vec![0; MIB][..], b"x"].concat()));
     let pages = Next::Answer(Ok(Outcome::Replies(vec![Reply::Array(vec![page; 2])])));
-    for (rules, stores) in [(Rules::NEWEST, false), (Rules::WHOLE_REPLIES, true)] {
-        let mut batch = Prepared::new(&[WRITE, READ, WRITE, READ], rules);
-        assert_eq!(
-            batch.nexts(false),
-            [counted(1), pages.clone(), counted(2), pages.clone()]
-        );
-        let mut alone = Prepared::new(&[READ], rules);
-        alone.answer();
-        for one in [batch, alone] {
-            assert_eq!(one.stored_bytes() > 1000, stores, "rules {rules}");
-            assert_eq!(one.leader.commit(txn(1)), one.decision_of_next_leader());
-        }
+    let mut batch = Prepared::new(&[WRITE, READ, WRITE, READ]);
+    assert_eq!(batch.nexts(false), [counted(1), pages.clone(), counted(2), pages]);
+    let mut alone = Prepared::new(&[READ]);
+    alone.answer();
+    for one in [batch, alone] {
+        assert!(one.stored_bytes() <= 1000);
+        assert_eq!(one.leader.commit(txn(1)), one.decision_of_next_leader());
     }
 }
 
 #[test]
 fn a_read_runs_again_if_a_vote_is_lost_but_a_write_does_not() {
     let nexts = |is_overdue| {
-        let mut batch = Prepared::new(&["GET 0n; GET 1n", WRITE], Rules::NEWEST);
+        let mut batch = Prepared::new(&["GET 0n; GET 1n", WRITE]);
         batch.votes[1].0 = batch.votes[1].1.clone();
         batch.nexts(is_overdue)
     };
@@ -200,7 +195,7 @@ fn a_read_runs_again_if_a_vote_is_lost_but_a_write_does_not() {
 
 #[test]
 fn a_leader_that_has_to_inquire_records_the_same_as_the_next_one() {
-    let mut batch = Prepared::new(&[READ, WRITE], Rules::NEWEST);
+    let mut batch = Prepared::new(&[READ, WRITE]);
     batch.hear(0);
     batch.leader.unreachable(attempt(1, 1));
     let effects = batch
@@ -212,9 +207,9 @@ fn a_leader_that_has_to_inquire_records_the_same_as_the_next_one() {
 #[test]
 fn a_read_that_is_too_large_fails_by_itself() {
     let read = vec![READ; REPLIES_BYTES_MAX / MIB * 2 / 3].join(";");
-    let mut batch = Prepared::new(&[&read, WRITE], Rules::NEWEST);
+    let mut batch = Prepared::new(&[&read, WRITE]);
     assert_eq!(batch.nexts(false), [Next::Again, counted(1)]);
-    let mut alone = Prepared::new(&[&read], Rules::NEWEST);
+    let mut alone = Prepared::new(&[&read]);
     assert!(matches!(alone.answer(), Answer::Failed(_, failed) if failed.reply.is_over_limit()));
     assert_eq!(alone.leader.commit(txn(1)), alone.decision_of_next_leader());
 }

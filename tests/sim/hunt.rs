@@ -162,7 +162,7 @@ hunts! {
         loans_never_confirmed: 0, "a popped element comes twice";
     }
     OF_RELEASES {
-        upgrade_not_confirmed: 1, "at the end of an upgrade, the copies";
+        serves_under_old_rules: 1, "a node serves under older rules";
     }
     OF_REPUBLISHED {
         forgotten_commits_delivered: 0, "a message comes twice";

@@ -3,7 +3,6 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
-use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -12,7 +11,6 @@ use quorate::machine::Rules;
 use rand::RngExt;
 use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::runtime::{Handle, Id};
-use tokio::time::Instant;
 
 use crate::client::{Client, Sent, command};
 use crate::world::{World, client_address};
@@ -20,8 +18,6 @@ use crate::world::{World, client_address};
 /// How long the last upgrade may take after all faults are repaired.
 const FINAL: Duration = Duration::from_secs(30);
 const LOOK: Duration = Duration::from_millis(500);
-/// For how long requests are repeated after the command to finalize was sent. By then, healthy nodes have heard of it.
-const REPEATS: Duration = Duration::from_secs(1);
 
 thread_local! {
     /// By how many releases the nodes of this thread's run are ahead. Each start of a host has a runtime of its own.
@@ -56,6 +52,28 @@ impl Rollout {
 }
 
 impl World<'_> {
+    /// Lets the cluster begin with the rules of two releases back, and then restarts its nodes with the release before. No node may
+    /// serve before the cluster has that release's rules. To be called before any client starts.
+    pub fn begin_unfinalized(&mut self) {
+        assert!(
+            self.wait_for_map(FINAL, |map| map.epoch > 0),
+            "the cluster doesn't begin"
+        );
+        assert!(Rules::from(self.map().version) < Rules::KNOWN_TO_ALL);
+        let running = self.running();
+        self.hosts.iter().for_each(|host| host.release.set(-1));
+        for &host in &running {
+            self.reboot(host);
+        }
+        let limit = self.sim.elapsed() + FINAL;
+        while !self.succeeds(running[0], &[&["PING"]]) {
+            assert!(self.sim.elapsed() < limit, "an unfinalized cluster doesn't serve");
+        }
+        let is_raised = self.wait_for_map(LOOK, |map| Rules::from(map.version) == Rules::KNOWN_TO_ALL);
+        assert!(is_raised, "a node serves under older rules");
+        self.rollout = Rollout::after(-1);
+    }
+
     /// Takes the next step of an upgrade, or now and then one back.
     pub fn change_releases(&mut self) {
         let Rollout { to, is_ordered } = self.rollout;
@@ -125,12 +143,9 @@ impl World<'_> {
         let done = Rc::new(Cell::new(None));
         let ending = Rc::clone(&done);
         let name = format!("finalize-{}", self.sim.elapsed().as_millis());
-        let (nodes, key): (Vec<SocketAddr>, _) =
-            (running.into_iter().map(client_address).collect(), name.clone());
         self.sim.client(name, async move {
             let finalize = command(&["QUORATE", "UPGRADE", "FINALIZE"]);
-            let (mut operator, finalize) = (Client::new(node), [finalize]);
-            let (sent, ()) = tokio::join!(biased; operator.send(&finalize), repeat_requests(&nodes, &key));
+            let sent = Client::new(node).send(&[finalize]).await;
             ending.set(Some(
                 matches!(sent, Sent::Replied(replies) if !matches!(replies[0], Frame::Error(_))),
             ));
@@ -140,29 +155,5 @@ impl World<'_> {
             self.step();
         }
         done.get() == Some(true)
-    }
-}
-
-/// Sends each numbered increment to all nodes in turn, while they hear of the new rules. All must give the same reply.
-async fn repeat_requests(nodes: &[SocketAddr], key: &str) {
-    // This session is recorded under another name, like that of a user who has logged in (`machine/sessions/owner.rs`).
-    let session = format!("{:x}9e3779b900000001", crc64::crc64(0, key.as_bytes()));
-    let mut clients: Vec<Client> = nodes.iter().copied().map(Client::new).collect();
-    let end = Instant::now() + REPEATS;
-    for seq in (1_u64..).take_while(|_| Instant::now() < end) {
-        let (seq, mut counts) = (seq.to_string(), Vec::new());
-        let call = [command(&["QUORATE", "CALL", &session, &seq, &seq, "INCR", key])];
-        for client in &mut clients {
-            match client.send(&call).await {
-                Sent::Replied(replies) if matches!(replies[0], Frame::Integer(_)) => counts.extend(replies),
-                // This copy may still be on its way.
-                _ => return,
-            }
-        }
-        assert!(
-            counts.iter().all(|count| *count == counts[0]),
-            "not exactly once: at the end of an upgrade, the copies of a request got {counts:?}"
-        );
-        clients.rotate_left(1);
     }
 }

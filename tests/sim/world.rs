@@ -101,6 +101,9 @@ impl World<'_> {
             .borrow_mut()
             .push(format!("seed {seed}: {:?}", world.profile));
         world.start_nodes(seed);
+        if world.profile.first_release < -1 {
+            world.begin_unfinalized();
+        }
         world.start_clients();
         world
     }

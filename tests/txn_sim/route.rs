@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use quorate_base::{GroupId, RequestId};
-use quorate_machine::Rules;
 use quorate_txn::{Execution, Plan, Route, Situation, classify};
 
 use super::op::Op;
@@ -11,10 +10,6 @@ use super::op::Op;
 struct Alone<'a>(&'a Plan);
 
 impl Situation for Alone<'_> {
-    fn rules(&self) -> Rules {
-        Rules::NEWEST
-    }
-
     fn are_led(&self, _: &[&Bytes]) -> bool {
         false
     }
@@ -29,14 +24,6 @@ impl Situation for Alone<'_> {
 
     fn shard_of(&self, _: &quorate_machine::Command) -> Option<u16> {
         unreachable!("independent commands are simulated with whole nodes")
-    }
-
-    fn has_events(&self) -> bool {
-        false
-    }
-
-    fn has_feeds(&self) -> bool {
-        false
     }
 }
 

@@ -111,8 +111,6 @@ macro_rules! with_faults_of_transactions {
             MovedSessionsRenewed "moved-sessions-renewed" "P26" Sessions;
             /// All users that name the same session share it.
             SessionsShared "sessions-shared" "P4" Sessions;
-            /// A node that hasn't heard of the end of an upgrade records a request without its owner, although another has recorded it with.
-            UpgradeNotConfirmed "upgrade-not-confirmed" "P4" Nodes;
             /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
             FirstStepWrites "first-step-writes" "P26" Nodes;
             /// A session ends although a write of its gateway has got no answer, and may still be executed.

@@ -13,7 +13,7 @@ pub struct Facts {
     pub nodes: NodeFacts,
     /// Addresses that don't answer, each with the reason, if it isn't known which node they belong to.
     pub silent_addresses: Vec<(String, String)>,
-    /// Empty: not known, since nodes of 0.3.0 don't tell.
+    /// Empty: not known.
     pub quorums: Vec<Quorum>,
     /// Number of all groups.
     pub groups: usize,

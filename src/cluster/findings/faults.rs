@@ -245,8 +245,7 @@ pub(super) fn of_report(report: &Report) -> Vec<Fault> {
 
 /// A cache that evicts keys is meant to be full.
 fn of_memory(memory: &MemoryStatus) -> Option<Fault> {
-    // Release 0.1.0 doesn't tell `refuses`.
-    if memory.refuses || memory.full && memory.policy == "noeviction" {
+    if memory.refuses {
         return Some(Fault::MemoryFull);
     }
     let limits = [Some(memory.limit), memory.machine_limit].into_iter().flatten();

@@ -37,7 +37,6 @@ impl Stopping<'_> {
         let known = &self.facts.nodes;
         let lacks = |from, to| known.members.get(&from).is_none_or(|it| it.lacks_link_to(to));
         let mut detours = known.sick.iter().filter(|link| link.is_between(one, other));
-        // Release 0.3.0 doesn't name the relay.
         let loses_relay = detours.any(|link| link.relay.is_none_or(|relay| gone.contains(&relay)));
         !lacks(one, other) && !lacks(other, one) && (!loses_relay || mutant::is(Mutant::RelaysMayStop))
     }
@@ -170,7 +169,7 @@ node: None,
             .values()
             .filter(|member| member.runs())
             .map(|member| &member.report);
-        // Without links in its report, a node is of an older release, and doesn't tell whom it has met.
+        // Without links in its report, a node has yet to tell whom it has met.
         matches!(members[&id].contact, Contact::Silent(_))
             && running
                 .clone()

@@ -63,16 +63,6 @@ pub struct Vitals {
     your_lives: Vec<(u32, Millis)>,
 }
 
-impl Vitals {
-    /// In the terms of wire version 19.
-    pub(crate) fn for_older_peer(mut self) -> Vitals {
-        if let Some(sickness) = self.sickness.as_mut().filter(|it| it.cause == Cause::Flapping) {
-            sickness.cause = Cause::NetworkSlow { ms: dropouts::GAP_MS };
-        }
-        self
-    }
-}
-
 /// What [`Health::examine`] needs of the rest of the node.
 pub(crate) struct Surroundings {
     pub boot: u32,
@@ -147,7 +137,7 @@ impl State {
         let known = linked
             .iter()
             .filter_map(|&node| Some((node, self.peers.get(&node)?)));
-        known.filter(|(_, peer)| peer.at.is_some_and(|at| at.elapsed() < FRESH))
+        known.filter(|(_, peer)| peer.heard.is_some_and(|at| at.elapsed() < FRESH))
     }
 }
 
@@ -212,7 +202,7 @@ impl Health {
         )
     }
 
-    /// Whether this node or a linked peer answers, and what it has said. Release 0.3.0 sends no report.
+    /// Whether this node or a linked peer answers, and what it has said.
     pub(crate) fn last_report(&self, node: NodeId) -> (Answering, Option<Arc<Report>>) {
         let state = self.state.lock();
         match state.peers.get(&node) {

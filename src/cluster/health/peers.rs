@@ -30,10 +30,8 @@ pub(crate) struct Heard {
     pub is_busy: bool,
     /// How long a task waits for its thread on average, at the one where that takes longer.
     pub lag: Duration,
-    /// `None` from release 0.2.0.
-    pub vitals: Option<Box<Vitals>>,
-    /// `None` from release 0.3.0.
-    pub report: Option<Arc<Report>>,
+    pub vitals: Vitals,
+    pub report: Arc<Report>,
     /// For how long it has been in contact with a majority.
     pub contact_ms: Option<Millis>,
 }
@@ -51,8 +49,6 @@ pub(crate) enum Answering {
 #[derive(Default)]
 pub(super) struct Peer {
     pub vitals: Vitals,
-    /// When they have come.
-    pub at: Option<Instant>,
     pub report: Option<Arc<Report>>,
     pub has_slow_disk: bool,
     pub misses: u32,
@@ -75,11 +71,10 @@ impl Peer {
             return;
         };
         let now = Instant::now();
-        if let Some(vitals) = &heard.vitals {
-            self.lives.retain(|(boot, ..)| *boot != vitals.boot);
-            self.lives.truncate(RESTARTS);
-            self.lives.push_front((vitals.boot, vitals.uptime_ms, now));
-        }
+        self.lives.retain(|(boot, ..)| *boot != heard.vitals.boot);
+        self.lives.truncate(RESTARTS);
+        self.lives
+            .push_front((heard.vitals.boot, heard.vitals.uptime_ms, now));
         // What queues can explain doesn't count. Otherwise its own work would drive a leader away, and then call it back.
         let queued = |best| (best..best + heard.lag * TURNS as u32).contains(&took);
         if !(heard.is_busy && self.is_well_measured() && self.round_trip().is_some_and(queued)) {
@@ -87,13 +82,13 @@ impl Peer {
                 .drain(..self.round_trips.len().saturating_sub(TRIPS_MAX - 1));
             self.round_trips.push_back(took);
         }
-        (self.misses, self.heard, self.at) = (0, Some(now), heard.vitals.is_some().then_some(now));
+        (self.misses, self.heard) = (0, Some(now));
         (self.has_slow_disk, self.report, self.contact_ms) =
-            (heard.has_slow_disk, heard.report, heard.contact_ms);
+            (heard.has_slow_disk, Some(heard.report), heard.contact_ms);
         self.steady_since.get_or_insert(now);
         let looped = self.vitals.sickness.filter(|it| it.cause == Cause::CrashLoop);
-        self.vitals = *heard.vitals.unwrap_or_default();
-        if self.at.is_some() && self.vitals.uptime_ms < UNAWARE_MS {
+        self.vitals = heard.vitals;
+        if self.vitals.uptime_ms < UNAWARE_MS {
             self.vitals.sickness = self.vitals.sickness.or(looped);
         }
     }

@@ -120,28 +120,10 @@ impl Node {
         self.agreed_rules() >= spec.since
     }
 
-    /// Whether transactions may contain [`Command::Publish`](quorate_machine::Command::Publish). They may once an upgrade is final.
-    #[must_use]
-    pub fn commits_messages(&self) -> bool {
-        self.agreed_rules() >= Rules::ORDERED_MESSAGES
-    }
-
     /// Whether all messages have to be committed, because Redis replicas get only what is in the shards' logs.
     #[must_use]
     pub fn replicates_messages(&self) -> bool {
-        self.users().has_redis_replicas() && self.agreed_rules() >= Rules::REPLICATED_MESSAGES
-    }
-
-    /// Whether shards can tell apart the transactions that share a commit. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_segments(&self) -> bool {
-        self.agreed_rules() >= Rules::SEGMENTS
-    }
-
-    /// Whether `BEGIN` and the conditions of `EXEC` can be used. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_interactive(&self) -> bool {
-        self.agreed_rules() >= Rules::INTERACTIVE
+        self.users().has_redis_replicas()
     }
 
     /// Whether `BEGIN` needs the argument `PINNED`. It does once an upgrade is final.
@@ -154,12 +136,6 @@ impl Node {
     #[must_use]
     pub fn knows_lock_holders(&self) -> bool {
         self.agreed_rules() >= Rules::LOCK_HOLDERS
-    }
-
-    /// Whether pops can be lent. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_loans(&self) -> bool {
-        self.agreed_rules() >= Rules::LOANS
     }
 
     /// Whether loans can be claimed, and all nodes confirm those of steps. That holds once an upgrade is final.

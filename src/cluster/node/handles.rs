@@ -220,12 +220,6 @@ impl Node {
         self.parts().basics.planner.can_transact(shards)
     }
 
-    /// As `Planner::reads_pipelines`.
-    #[must_use]
-    pub fn reads_pipelines(&self) -> bool {
-        self.parts().basics.planner.reads_pipelines()
-    }
-
     /// As `Planner::agreed_rules`.
     pub(crate) fn agreed_rules(&self) -> Rules {
         self.parts().basics.planner.agreed_rules()

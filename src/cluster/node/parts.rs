@@ -115,8 +115,6 @@ fn planner(wiring: &Wiring<'_>) -> Arc<Planner> {
 fn situation(wiring: &Wiring<'_>, planner: &Arc<Planner>) -> Arc<LiveSituation> {
     let state = wiring.state;
     Arc::new(LiveSituation {
-        settings: state.settings.clone(),
-        users: state.users.clone(),
         contention: Arc::clone(&state.contention),
         planner: Arc::clone(planner),
     })
@@ -195,10 +193,9 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
         router.clone(),
         state.memory.clone(),
         state.missed.clone(),
-        Arc::clone(&planner),
         Arc::clone(&reader),
         Arc::clone(&writer),
-        Arc::new(Joints::new(Arc::clone(&planner), bundles, Arc::clone(&writer))),
+        Arc::new(Joints::new(bundles, Arc::clone(&writer))),
     ));
     let key_turns = key_turns(wiring, &planner);
     Basics {
@@ -303,13 +300,11 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
         planner: Arc::clone(&basics.planner),
     });
     let timing = Arc::new(Timing {
-        planner: Arc::clone(&basics.planner),
         time: Arc::clone(&basics.time),
     });
     Arc::new(Attempts {
         router: router.clone(),
         memory: state.memory.clone(),
-        pubsub: state.pubsub.clone(),
         contention: Arc::clone(&state.contention),
         planner: Arc::clone(&basics.planner),
         time: Arc::clone(&basics.time),
@@ -460,7 +455,6 @@ fn feeding(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching, services: 
     let Wiring { router, state, .. } = *wiring;
     let feeds = Arc::new(Feeds {
         users: state.users.clone(),
-        planner: Arc::clone(&basics.planner),
         executor: Arc::clone(&batching.executor),
         cluster_users: Arc::clone(&services.cluster_users),
     });

@@ -108,12 +108,7 @@ impl NodeState {
     fn known(&self, router: &Router, request: &PeerRequest) -> Option<PeerReply> {
         Some(match request {
             PeerRequest::Release => PeerReply::Release(release(router, self.leader_watch.agreed().get())),
-            PeerRequest::Pulse => PeerReply::Pulse(self.leader_watch.pulse()),
-            PeerRequest::PulseWithLoad => self.leader_watch.pulse_for(None),
-            PeerRequest::PulseWithVitals(asker) => self.leader_watch.pulse_for(Some(*asker)),
-            PeerRequest::PulseWithReport(asker) => {
-                PeerReply::PulseWithReport(Box::new(self.leader_watch.full_pulse(*asker)))
-            }
+            PeerRequest::Pulse(asker) => PeerReply::Pulse(Box::new(self.leader_watch.pulse(*asker))),
             PeerRequest::HostMaster(host, offer) => {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }

@@ -8,14 +8,14 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::rpc::messages::PeerReply;
+use crate::rpc::messages::{Failure, PeerReply};
 use crate::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
 use crate::rpc::router::Router;
 use quorate_base::GroupId;
 use quorate_base::limits::COPY_MESSAGE_BYTES;
 use quorate_host::{Urgency, background};
 use quorate_machine::rdb::file::Dialect;
-use quorate_machine::{Moment, Part, PartStart, ShardCopy};
+use quorate_machine::{Part, PartStart, ShardCopy};
 use quorate_raft::{Copying, Group, GroupError};
 
 /// A copy that nobody reads for this long is dropped: whoever wanted it has gone.
@@ -65,16 +65,15 @@ impl Copies {
     /// Answers a request about a shard.
     pub(crate) async fn answer(&self, router: &Router, shard: GroupId, request: CopyRequest) -> PeerReply {
         match request {
-            CopyRequest::Keep {
-                id,
-                closed,
-                timeout_ms,
-            } => {
+            CopyRequest::Keep { closed: false, .. } => PeerReply::Failed(Failure::NoRoom(
+                "a disk is full, and an export must be of one moment".into(),
+            )),
+            CopyRequest::Keep { id, timeout_ms, .. } => {
                 let Some(group) = router.group(shard) else {
                     return router.not_here(shard);
                 };
                 let limit = Instant::now() + Duration::from_millis(timeout_ms);
-                match take(&group, closed.then_some(id), limit).await {
+                match take(&group, id, limit).await {
                     Ok(Some(copy)) => {
                         let facts = CopyFacts {
                             node: router.me(),
@@ -201,19 +200,15 @@ impl Copies {
     }
 }
 
-/// Copies a shard that is led here as soon as it is in the wanted state. `closed`: all slots are closed under this id. `None`: not in time.
-async fn take(group: &Group, closed: Option<u64>, limit: Instant) -> Result<Option<ShardCopy>, GroupError> {
-    let moment = match closed {
-        Some(id) => Moment::Closed(id),
-        None => Moment::Since(group.confirmed_index().await?),
-    };
+/// Copies a shard that is led here as soon as all its slots are closed under this id. `None`: not in time.
+async fn take(group: &Group, id: u64, limit: Instant) -> Result<Option<ShardCopy>, GroupError> {
     let mut applied = group.watch_applied();
     loop {
         if !group.is_leader() {
             return Err(GroupError::NotLeader(group.leader().0));
         }
         applied.mark_unchanged();
-        let copy = group.peek(|machine| machine.as_shard().and_then(|shard| shard.copy(moment)));
+        let copy = group.peek(|machine| machine.as_shard().and_then(|shard| shard.copy(id)));
         if copy.is_some() {
             return Ok(copy);
         }

@@ -149,7 +149,7 @@ impl HostMasters {
 /// The votes of those nodes that answer.
 async fn ask(
     router: &Router,
-    mut nodes: Vec<NodeId>,
+    nodes: Vec<NodeId>,
     host: &str,
     offer: Option<NodeId>,
 ) -> BTreeMap<NodeId, Option<NodeId>> {
@@ -157,7 +157,6 @@ async fn ask(
         PeerRequest::HostMaster(host.to_owned(), offer),
         Instant::now() + TIMEOUT,
     );
-    nodes.retain(|&node| router.understands(node, &request));
     // Any group will do, because the request isn't about one.
     let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
     let replies = join_all(nodes.clone().into_iter().map(asked)).await;

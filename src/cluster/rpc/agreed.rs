@@ -28,7 +28,7 @@ impl Agreed {
         self.0.fetch_max(rules.into(), Ordering::Relaxed);
     }
 
-    /// Waits until the node has heard of a map, and all these replicas follow its rules.
+    /// Waits until all these replicas follow the rules.
     pub(crate) async fn followed_by(&self, groups: &[Group]) {
         while !self.are_followed_by(groups) {
             tokio::time::sleep(LOOK).await;
@@ -38,6 +38,6 @@ impl Agreed {
     fn are_followed_by(&self, groups: &[Group]) -> bool {
         let rules = self.get();
         let follows = |group: &Group| group.peek(Machine::rules) >= rules;
-        rules > Rules::FIRST && groups.iter().all(follows)
+        groups.iter().all(follows)
     }
 }

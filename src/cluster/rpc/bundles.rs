@@ -196,7 +196,7 @@ impl Router {
         seats: &Seats,
     ) {
         let Some(mut parts) = self.call_with(node, group, requests) else {
-            // Each of them finds out why, or takes a message that an earlier release knows.
+            // Each of them finds out why.
             return positions.into_iter().for_each(|at| seats.send_back(at));
         };
         let why = loop {

@@ -20,12 +20,11 @@ use super::payloads::ShardLoad;
 use super::payloads::Size;
 use super::payloads::TrafficPoint;
 use super::payloads::WaiterId;
-use super::payloads::{Admission, Applicant, ClientPause, FullPulse};
+use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
 use super::visits::{Visit, Visited};
-use crate::health::Vitals;
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
 use quorate_config::SharedSettings;
@@ -44,7 +43,8 @@ use quorate_txn::{Answer, Forwarded, Outcome, Txn};
 
 /// A request to a node, mostly to the leader of a group. Each may be sent again without harm.
 ///
-/// New variants come last, with the next wire version in [`PeerRequest::since`].
+/// New variants come last, with the next wire version in [`PeerRequest::since`]. bincode encodes a variant by its position, so one that
+/// no supported release sends is replaced by a placeholder, such as `Unused21`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum PeerRequest {
     Propose(Request),
@@ -102,7 +102,7 @@ pub enum PeerRequest {
         timeout_ms: u64,
     },
     /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](quorate_raft::Group::reserve).
-    /// Coordinator, since wire version 18: hold back all transactions. See [`Coordinator::reserve`](quorate_txn::Coordinator::reserve).
+    /// Coordinator: hold back all transactions. See [`Coordinator::reserve`](quorate_txn::Coordinator::reserve).
     Reserve {
         keys: Option<Vec<Bytes>>,
         ms: u64,
@@ -111,8 +111,7 @@ pub enum PeerRequest {
     Contended(Vec<Bytes>),
     /// Any node: which program it runs.
     Release,
-    /// Any node: its clock, and the groups that it leads.
-    Pulse,
+    Unused21,
     /// Any node: how full the disk of another `node` is.
     Disk {
         node: NodeId,
@@ -146,8 +145,7 @@ pub enum PeerRequest {
     SlotLoads,
     /// Any replica: the time that its group's next log entry would have.
     Time,
-    /// How release 0.1.0 has forwarded jobs. It gets an error, and then runs them itself.
-    Home,
+    Unused35,
     /// Any node: `CLIENT PAUSE`, or with `None`, `CLIENT UNPAUSE`.
     Pause(Option<ClientPause>),
     /// Any node: the stored settings that it knows, if they are newer than this version.
@@ -167,8 +165,7 @@ pub enum PeerRequest {
     BeginBatch(Box<Txn>, Vec<Member>),
     /// Any node: run this job with the others on its keys.
     Visit(Box<Visit>),
-    /// Any node: as `Pulse`, and how busy it is.
-    PulseWithLoad,
+    Unused44,
     /// Shard: as [`Read::Captured`], but waits a while for records, and may be outdated.
     Captured {
         feed: u64,
@@ -180,8 +177,7 @@ pub enum PeerRequest {
     Absences(NodeId, Vec<Absence>),
     /// Any node: skip or retry a log entry at which replicas are halted.
     Entry(EntryRequest),
-    /// Any node: as `PulseWithLoad`, and its vitals for this node.
-    PulseWithVitals(NodeId),
+    Unused49,
     /// Any node: the master of the Sentinel clients on this host. If one is offered, it takes that.
     HostMaster(String, Option<NodeId>),
     /// First coordinator: this member has an empty data directory now.
@@ -205,8 +201,8 @@ pub enum PeerRequest {
     Bundle(Vec<Bundled>),
     /// Any node: the transactions that its clients have begun.
     OpenTransactions,
-    /// Any node: as `PulseWithVitals`, and its report.
-    PulseWithReport(NodeId),
+    /// Any node: its clock, its health and the groups that it leads, for this asking node.
+    Pulse(NodeId),
     /// The group's leader: why it leads, in words.
     WhyLeading,
     /// Any node or replica: its keys, clients or events, for operators.
@@ -235,6 +231,18 @@ pub enum Bundled {
 pub(crate) type TryResult = Result<PeerReply, (Failure, bool)>;
 
 impl PeerRequest {
+    /// The wire version that a peer must speak to decode the request. The links send it to no other.
+    #[must_use]
+    pub fn since(&self) -> u32 {
+        match self {
+            PeerRequest::Copy(CopyRequest::BackupPart { .. })
+            | PeerRequest::LastEntries
+            | PeerRequest::Delivered { .. }
+            | PeerRequest::Loans(_) => 21,
+            _ => 20,
+        }
+    }
+
     /// Copies the parts that refer to the received message, so that its buffer can be freed.
     pub fn detach(&mut self) {
         if let PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) = self {
@@ -284,7 +292,6 @@ impl PeerRequest {
                 let commands = txn.parts.iter().flat_map(|part| &*part.commands);
                 commands.map(Command::weight).sum()
             }
-            PeerRequest::PubSub(PubSubRequest::Publish { message, .. }) => message.len(),
             PeerRequest::PubSub(PubSubRequest::Deliver(_, all)) => {
                 all.iter().map(ChannelMessage::weight).sum()
             }
@@ -326,7 +333,7 @@ pub enum PeerReply {
     Sizes(Vec<(u16, Size)>),
     Replicas(usize),
     Release(Release),
-    Pulse(Pulse),
+    Unused20,
     About(Box<About>),
     Moving(String),
     Admission(Admission),
@@ -340,8 +347,7 @@ pub enum PeerReply {
     SlowSteps(Vec<SlowStep>),
     SlotLoads(Vec<(u16, Load)>),
     Time(Millis),
-    /// Only release 0.1.0 sends it.
-    Home,
+    Unused32,
     /// `None`: it knows no newer ones.
     StoredSettings(Option<Arc<StoredSettings>>),
     LogEnds(Vec<LogEnd>),
@@ -351,16 +357,10 @@ pub enum PeerReply {
     Vote(Vote, Vec<ChannelMessage>),
     ScriptNames(Vec<String>),
     Visited(Visited),
-    /// With the percentage of time in which the node's threads have worked lately. `None`: it has only just started.
-    PulseWithLoad {
-        pulse: Pulse,
-        load: Option<u8>,
-        has_slow_disk: bool,
-    },
+    Unused40,
     Traffic(Vec<TrafficPoint>),
     Entry(EntryReply),
-    /// With the fields of `PulseWithLoad`.
-    PulseWithVitals(Pulse, Option<u8>, bool, Box<Vitals>),
+    Unused43,
     /// As `Vote`, on a prepare with segments.
     RankedVote(Vote, RankedMessages),
     HostMaster(Option<NodeId>),
@@ -376,7 +376,7 @@ pub enum PeerReply {
     /// Some answers to a [`PeerRequest::Bundle`], with their positions.
     Bundled(Vec<(u32, BundledReply)>),
     OpenTransactions(OpenTransactions),
-    PulseWithReport(Box<FullPulse>),
+    Pulse(Box<Pulse>),
     /// Empty: it has not decided yet.
     WhyLeading(String),
     Activity(ActivityReply),
@@ -500,7 +500,7 @@ mod tests {
     use quorate_machine::PartStart;
     use quorate_machine::keyspace::{Blob, Value};
 
-    /// The bytes of wire versions 16 and 17. They may only change when no release speaks these any more.
+    /// These bytes may only change when no supported release speaks wire version 20 any more.
     #[test]
     fn requests_are_encoded_as_in_the_versions_that_they_came_with() {
         let id = TxnId { session: 7, seq: 2 };
@@ -521,7 +521,7 @@ mod tests {
             reads: BTreeSet::from([GroupId::Shard(4)]),
             within_ms: 9,
         };
-        let cases: [(PeerRequest, &[u8]); 31] = [
+        let cases: [(PeerRequest, &[u8]); 27] = [
             (PeerRequest::Confirm, &[1, 3, 4]),
             (PeerRequest::Digest(9), &[1, 3, 5, 9]),
             (PeerRequest::Inspect(Some(id)), &[1, 3, 6, 1, 7, 2]),
@@ -530,7 +530,6 @@ mod tests {
             (PeerRequest::Size, &[1, 3, 16]),
             (PeerRequest::Contended(vec!["k".into()]), &[1, 3, 19, 1, 1, b'k']),
             (PeerRequest::Release, &[1, 3, 20]),
-            (PeerRequest::Pulse, &[1, 3, 21]),
             (PeerRequest::Users(9), &[1, 3, 27, 9]),
             (PeerRequest::Slots, &[1, 3, 29]),
             (PeerRequest::Load, &[1, 3, 30]),
@@ -539,19 +538,16 @@ mod tests {
             (slow, &[1, 3, 32, 1, 7, 2, 1, 1, 4, 9]),
             (PeerRequest::SlotLoads, &[1, 3, 33]),
             (PeerRequest::Time, &[1, 3, 34]),
-            (PeerRequest::Home, &[1, 3, 35]),
             (PeerRequest::Pause(None), &[1, 3, 36, 0]),
             (PeerRequest::StoredSettings(9), &[1, 3, 37, 9]),
             (PeerRequest::NewSettings(Arc::default()), &[1, 3, 38, 0, 0, 0]),
             (PeerRequest::ClusterState, &[1, 3, 40]),
             (PeerRequest::Holdings, &[1, 3, 41]),
-            (PeerRequest::PulseWithLoad, &[1, 3, 44]),
             (PeerRequest::Traffic(9), &[1, 3, 46, 9]),
             (PeerRequest::Absences(2, Vec::new()), &[1, 3, 47, 2, 0]),
             (PeerRequest::Entry(EntryRequest::Find(9)), &[1, 3, 48, 0, 9]),
             (PeerRequest::SharedSettings, &[1, 3, 52]),
             (PeerRequest::Capacity, &[1, 3, 53]),
-            (PeerRequest::PulseWithVitals(2), &[1, 3, 49, 2]),
             (
                 PeerRequest::HostMaster("h".into(), Some(2)),
                 &[1, 3, 50, 1, b'h', 1, 2],
@@ -575,7 +571,7 @@ mod tests {
                 &[1, 3, 57, 1, 1, 4, 9],
             ),
             (PeerRequest::OpenTransactions, &[1, 3, 58]),
-            (PeerRequest::PulseWithReport(2), &[1, 3, 59, 2]),
+            (PeerRequest::Pulse(2), &[1, 3, 59, 2]),
             (PeerRequest::WhyLeading, &[1, 3, 60]),
             (PeerRequest::Activity(ActivityRequest::Events), &[1, 3, 61, 2]),
             (PeerRequest::ImportMark, &[1, 3, 62]),

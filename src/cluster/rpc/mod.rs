@@ -27,7 +27,6 @@ pub mod sent;
 mod stalls;
 pub(crate) mod steps;
 pub mod traces;
-pub(crate) mod versions;
 pub(crate) mod visits;
 pub(crate) mod work_time;
 pub(crate) mod writers;

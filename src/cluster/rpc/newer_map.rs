@@ -10,7 +10,7 @@ use super::router::Router;
 use quorate_base::{Error, GroupId, Result};
 use quorate_host::BoxFuture;
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{Read, Seen};
+use quorate_machine::{Read, Rules, Seen};
 
 /// Time to read the map. Long enough for an election.
 const READ: Duration = Duration::from_secs(2);
@@ -48,8 +48,9 @@ impl Router {
     pub(super) fn follows_soon<'a>(&'a self, ask: &'a PeerRequest, limit: Instant) -> BoxFuture<'a, bool> {
         let is_allowed = move || {
             let map = self.map().get();
-            // Before the first map, the cluster is new.
-            matches!(ask, PeerRequest::Propose(request) if map.epoch == 0 || request.since() <= map.version.into())
+            // Before the first map, the cluster is new. Older rules than those known to all end when this node has started.
+            let rules = Rules::from(map.version).max(Rules::KNOWN_TO_ALL);
+            matches!(ask, PeerRequest::Propose(request) if map.epoch == 0 || request.since() <= rules)
         };
         Box::pin(async move {
             if !is_allowed() {

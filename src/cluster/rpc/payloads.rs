@@ -43,12 +43,6 @@ pub struct Pulse {
     /// The version of the node's users, and for how many milliseconds it still relies on them.
     pub users: u64,
     pub users_ms: u32,
-}
-
-/// A node's answer to [`PeerRequest::PulseWithReport`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct FullPulse {
-    pub pulse: Pulse,
     /// How busy it is, in percent.
     pub load: Option<u8>,
     /// How many microseconds a task waits for its thread, on average.
@@ -207,8 +201,8 @@ pub struct ShardLoad {
 /// Requests about copies of shards, for backups and exports. Copies that were taken together have the same id.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CopyRequest {
-    /// Shard's leader: keep a copy. With `closed`, of the moment at which all slots are closed under this id; else of any moment from now
-    /// on. Waits for transactions that are under way.
+    /// Shard's leader: keep a copy of the moment at which all slots are closed under this id. Waits for transactions that are under way.
+    /// Without `closed`, which 0.4.0 leaves out for an export of different moments, it is refused.
     Keep { id: u64, closed: bool, timeout_ms: u64 },
     /// Some keys of a copy that this node keeps.
     Part { id: u64, from: PartStart },
@@ -324,21 +318,16 @@ pub enum Kind {
 /// Requests about subscriptions and messages.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum PubSubRequest {
-    /// Deliver a message to the subscribers of a channel.
-    Publish {
-        kind: Kind,
-        channel: Bytes,
-        message: Bytes,
-    },
-    /// Deliver messages, each with its channel, in this order.
-    PublishAll(Vec<(Bytes, Bytes)>),
+    /// Placeholders, as in [`PeerRequest`].
+    Unused0,
+    Unused1,
     /// Return the names of this kind that have subscribers, and how many.
     Listening(Kind),
     /// Return how many subscribers a message on this channel would reach.
     Subscribers(Bytes),
     /// Messages on these channels may not have arrived: disconnect their subscribers. `None`: on any channel.
     Undelivered(Option<Vec<(Kind, Bytes)>>),
-    /// Deliver these messages in order. Replaces `Publish` and `PublishAll` once an upgrade is final.
+    /// Deliver these messages in order.
     Deliver(Source, Vec<ChannelMessage>),
     /// What the clients of this node subscribe to. The reply is the number of deliveries that were not sent to it.
     Announce(NodeId, Announcement),

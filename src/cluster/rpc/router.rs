@@ -112,14 +112,6 @@ impl Router {
         &self.inner.groups.figures().slow
     }
 
-    /// Whether a peer is linked, and its release knows this request.
-    pub(crate) fn understands(&self, peer: NodeId, ask: &PeerRequest) -> bool {
-        self.inner
-            .links
-            .version(peer)
-            .is_some_and(|version| version >= ask.since())
-    }
-
     /// The group's probable leader: the one that the replica here knows, or else the node that answered last.
     pub fn leader(&self, group: GroupId) -> NodeId {
         let preferred = || self.inner.map.get().groups.get(&group)?.first().copied();

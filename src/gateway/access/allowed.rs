@@ -109,7 +109,7 @@ impl Allowed {
     fn best_category(&self, adds: bool, used: &[usize]) -> Option<usize> {
         let mut best: Option<(usize, usize, usize)> = None;
         for category in (0..CATEGORIES.len()).filter(|category| !used.contains(category)) {
-            // Nodes of release 0.1.0 read these rules too, and forbid everything for a category that they don't know.
+            // Redis 7.0 lacks this category, so it could not load such a rule from an ACL file.
             if !adds && CATEGORIES[category] == "json" {
                 continue;
             }

@@ -37,7 +37,6 @@ pub(super) struct Running<'a> {
     /// Most reads of the next step on several shards.
     pub reads_max: usize,
     /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
-    /// Also false during an upgrade if there are change feeds, which can't tell the items of a commit apart yet.
     pub may_join: bool,
     /// The `EXEC`s and messages before this place run by themselves.
     pub unmixed_until: usize,
@@ -65,7 +64,7 @@ pub(crate) async fn run(
         wrote,
         bytes: 0,
         reads_max: BURST_COMMANDS_MAX.get(),
-        may_join: !node.users().has_feeds() || node.knows_segments(),
+        may_join: true,
         is_full: false,
     };
     while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {
@@ -202,12 +201,10 @@ impl Running<'_> {
             return commands.len();
         }
         let on_one = commands.iter().take_while(|one| one.shard == commands[0].shard);
-        let reads_max = if self.node.reads_pipelines() {
-            self.reads_max
-        } else {
-            0
-        };
-        let reads = commands.iter().take(reads_max).take_while(|one| !one.is_write);
+        let reads = commands
+            .iter()
+            .take(self.reads_max)
+            .take_while(|one| !one.is_write);
         on_one.count().max(reads.count())
     }
 
@@ -222,7 +219,7 @@ impl Running<'_> {
         for _ in 0..STEPS_MAX {
             rest = &rest[self.first_step(rest)..];
         }
-        if rest.is_empty() || self.node.reads_pipelines() && commands.iter().all(|one| !one.is_write) {
+        if rest.is_empty() || commands.iter().all(|one| !one.is_write) {
             return 0;
         }
         // A shard without a leader would hold up the commands before its own, and keep their keys locked.

@@ -108,7 +108,6 @@ fn escaped(name: &[u8]) -> Reply {
 fn reason(why: Unanswered) -> Reply {
     Reply::bulk(match why {
         Unanswered::Silent => "no answer",
-        Unanswered::OlderRelease => "older release",
         Unanswered::Counting => "still counting",
     })
 }

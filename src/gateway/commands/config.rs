@@ -318,7 +318,8 @@ pub(crate) async fn config(node: &Node, context: &Context, shared: &Shared, args
             }
             Reply::ok()
         }
-        _ => done(node.cluster_settings().rewrite_settings(context).await),
+        // `REWRITE`: `CONFIG SET` has stored its changes already.
+        _ => Reply::ok(),
     }
 }
 

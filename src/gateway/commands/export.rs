@@ -46,8 +46,8 @@ pub(crate) struct Export {
     keys: BTreeMap<u16, u64>,
     /// Whether nobody else reads the copies.
     is_owner: bool,
-    /// The id of the copy, if this export has made it.
-    pub cut: Option<u64>,
+    /// The id of the copy that an export of all keys has made. 0 for any other export.
+    pub cut: u64,
     positions: Vec<Position>,
     /// See [`VERSION_FACT`].
     version: Option<String>,
@@ -101,7 +101,7 @@ impl Export {
             copied: Vec::new(),
             keys: BTreeMap::new(),
             is_owner: false,
-            cut: None,
+            cut: 0,
             positions: Vec::new(),
             version: None,
             dialect: Dialect::Redis,
@@ -109,7 +109,7 @@ impl Export {
         match content {
             Content::All => {
                 let (copy, positions) = copy_with_positions(node).await?;
-                (export.cut, export.positions) = (Some(copy.id), positions);
+                (export.cut, export.positions) = (copy.id, positions);
                 export.copied = copy.copied().collect();
                 export.is_owner = true;
                 let version = copy.shards.values().map(|facts| facts.version).max();

@@ -8,7 +8,6 @@ use quorate_base::database::{key_in, name_of, split};
 use quorate_base::limits::FEED_PREFIX_BYTES_MAX;
 use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Context, Node, new_feed};
-use quorate_machine::NOT_FINAL;
 use quorate_machine::feed::{Description, Format, Options};
 
 /// A client's number for the request.
@@ -35,7 +34,6 @@ pub(crate) async fn feed(
             .describe_feed(&key())
             .await
             .map(|found| found.as_ref().map_or(Reply::Nil, info)),
-        _ if !node.feeds().knows_feeds() => Ok(Reply::err(format!("ERR {NOT_FINAL}"))),
         b"drop" => node.feeds().drop_feed(context, &key(), number).await,
         _ => match options(node, &args[1], &args[2..]) {
             Ok(options) => create(node, context, &key(), options, number).await,

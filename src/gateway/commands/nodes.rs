@@ -8,7 +8,6 @@ use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
 use quorate_cluster::findings::{NodeVerdict, Verdict};
 use quorate_cluster::{About, Context, Node, NodeRow, PlanRow, Presence, Reason, map, status};
-use quorate_machine::Rules;
 use quorate_machine::map::{MapChange, Why};
 
 /// The fields of a map.
@@ -57,12 +56,10 @@ pub(crate) fn routes(node: &Node) -> Reply {
     ])
 }
 
-/// `HELLO CLUSTER-ID`: the cluster's id, and whether `all` its nodes answer this or perhaps only `some`. It is a form of `HELLO` because that
+/// `HELLO CLUSTER-ID`: the cluster's id, and the word `all`, which says that all its nodes answer this. It is a form of `HELLO` because that
 /// needs no login and no right: a client asks before it sends its password.
 pub(crate) fn cluster_id(node: &Node) -> Reply {
-    let is_upgraded = Rules::from(node.known_map().version) >= Rules::RELEASE_0_3;
-    let who = if is_upgraded { "all" } else { "some" };
-    Reply::bulk(format!("{:032x} {who}", node.cluster_id()))
+    Reply::bulk(format!("{:032x} all", node.cluster_id()))
 }
 
 pub(crate) fn parse_cluster_id(digits: &[u8]) -> Option<u128> {

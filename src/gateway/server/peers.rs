@@ -82,6 +82,7 @@ mod tests {
     #[test]
     fn a_lost_peer_is_logged_once_and_once_when_it_is_back() {
         let missing = [Missing {
+            is_incompatible: false,
             node: 3,
             address: "db3:7101".into(),
             why: "connection refused".into(),

@@ -10,7 +10,7 @@ use quorate_base::Reply;
 use quorate_base::database::key_in;
 use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_KEYS_MAX};
 use quorate_cluster::{Execution, Outcome};
-use quorate_machine::{Command, Condition, NOT_FINAL};
+use quorate_machine::{Command, Condition};
 
 impl Session {
     /// The keys are those of the database that is selected now, before the queued commands run.
@@ -22,9 +22,6 @@ impl Session {
             return Ok(Vec::new());
         }
         let all = parse(args).ok_or_else(|| Reply::err("ERR invalid check condition syntax"))?;
-        if !self.node.knows_interactive() {
-            return Err(Reply::err(format!("ERR {NOT_FINAL}")));
-        }
         if self.state.no_database {
             return Err(Reply::err(NO_DATABASE));
         }

@@ -99,12 +99,10 @@ impl Session {
         request
             .conditions
             .extend(checks.iter().filter_map(Command::requires));
-        if self.node.commits_messages() {
-            commit_messages(
-                &mut multi.queue,
-                request.id.is_some() || self.node.replicates_messages(),
-            );
-        }
+        commit_messages(
+            &mut multi.queue,
+            request.id.is_some() || self.node.replicates_messages(),
+        );
         let before = multi
             .strict
             .then(|| (Box::new(self.state.clone()), self.transaction.number()));

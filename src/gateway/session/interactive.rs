@@ -24,9 +24,9 @@ use quorate_base::limits::TXN_MEMORY_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
 use quorate_cluster::{Failure, Known};
 use quorate_config::Setting;
+use quorate_machine::ChannelMessage;
 use quorate_machine::commands::{self, Spec};
 use quorate_machine::gateway_commands::{Effect, InMulti};
-use quorate_machine::{ChannelMessage, NOT_FINAL};
 
 /// So much of a key is shown in an error.
 const SHOWN_BYTES: usize = 200;
@@ -67,22 +67,20 @@ fn is_failed_check(spec: &Spec, reply: &Reply) -> bool {
 
 impl Session {
     pub(super) fn begin(&mut self, args: &[Bytes]) -> Reply {
-        let refusal = if !self.node.knows_interactive() {
-            format!("ERR {NOT_FINAL}")
-        } else if self.state.in_cluster_mode {
-            "ERR BEGIN is not allowed at the cluster port, whose clients spread commands over several connections. Use the client port".into()
+        let refusal = if self.state.in_cluster_mode {
+            "ERR BEGIN is not allowed at the cluster port, whose clients spread commands over several connections. Use the client port"
         } else if let Err(why) = self.check_pinned(args) {
-            why.into()
+            why
         } else if self.transaction.has_watched() {
-            "ERR BEGIN is not allowed after WATCH. It watches all keys that the transaction uses".into()
+            "ERR BEGIN is not allowed after WATCH. It watches all keys that the transaction uses"
         } else {
             let limit = Duration::from_millis(self.node.settings().get(Setting::TransactionTimeLimit));
             self.transaction
                 .set_begun(Begun::open(limit, Arc::clone(&self.state.login.account)));
             return Reply::ok();
         };
-        self.transaction.set_begun(Begun::refused(&refusal));
-        Reply::Error(refusal)
+        self.transaction.set_begun(Begun::refused(refusal));
+        Reply::err(refusal)
     }
 
     /// Runs a command on keys.

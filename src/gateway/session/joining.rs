@@ -30,7 +30,7 @@ impl Session {
         let (is_first, is_open) = (burst.items.is_empty(), self.transaction.is_open());
         let is = |name: &str| request[0].eq_ignore_ascii_case(name.as_bytes());
         let publishes = is("publish") || is("spublish");
-        let joining = if is_first && is_last {
+        if is_first && is_last {
             None
         } else if is("exec") {
             let joins = request.len() == 1
@@ -45,8 +45,7 @@ impl Session {
             table::find(&request[0]).map(Joining::Publish)
         } else {
             is("multi").then_some(Joining::Queues)
-        };
-        joining.filter(|_| self.node.knows_segments())
+        }
     }
 
     /// As [`Session::joining`], in a burst that is one numbered request. `steps/cut.rs` has made sure that all its requests can join. `None`

@@ -56,12 +56,9 @@ impl Session {
         // A blocking command runs alone.
         let blocks = matches!(&*items, [item] if may_wait(item));
         let may_return = self.is_framed || blocks;
-        if !(has_patterns || may_return) || !self.node.knows_loans() {
+        if !(has_patterns || may_return) {
             return lends;
         }
-        // A node of 0.3.0 would give the recorded reply of a loan to its client as it is. Nodes hear at different times that there are
-        // none any more, so each of them opens the reply, even if it wouldn't have lent the pop.
-        let may_lend = !self.is_framed || self.node.sessions().can_end();
         let mut patterns = None;
         let mut is_listed = |key: &Bytes| {
             let patterns = patterns.get_or_insert_with(|| settings.value(Setting::RedeliverPops));
@@ -102,9 +99,7 @@ impl Session {
                 id,
                 recorded,
             });
-            if may_lend {
-                *command = Command::Lend(Arc::clone(&lend));
-            }
+            *command = Command::Lend(Arc::clone(&lend));
             lends.push(LentPop { at, lend, open });
         }
         lends
@@ -217,21 +212,15 @@ impl Session {
         };
         // Earlier replies were written before the wait, so no other loan is here.
         let step = match (self.replies.out.loans.pop(), &self.replies.step) {
-            (Some(lent), _) => Ok(LoanStep::Return(lent.loan.id()).at(key)),
-            (None, Some(StepLoans { id, .. })) => Ok(LoanStep::Undo {
+            (Some(lent), _) => LoanStep::Return(lent.loan.id()),
+            (None, Some(StepLoans { id, .. })) => LoanStep::Undo {
                 id: *id,
                 loans: vec![loan],
                 is_abandoned: false,
-            }
-            .at(key)),
-            (None, None) if self.node.knows_loans() => Ok(LoanStep::Restore(loan).at(key)),
-            (None, None) => loan.push(key),
+            },
+            (None, None) => LoanStep::Restore(loan),
         };
-        let outcome = match step {
-            Ok(step) => self.run_loan_step(step).await,
-            Err(error) => error,
-        };
-        if let Reply::Error(why) = outcome {
+        if let Reply::Error(why) = self.run_loan_step(step.at(key)).await {
             tracing::warn!(
                 key = %shown(key),
                 "a client disconnected before it got the elements that it had popped, and they cannot be put back: {why}"

@@ -11,16 +11,13 @@
 //!  REPLCONF capa quorate ─▶ OK; the file and the changes will have the native form, for a standby
 //!  REPLCONF quorate-standby-offset, quorate-standby-merged ─▶ id and offset of that stream: with all committed writes, or as it is
 //! ```
-//!
-//! Until an upgrade is final there are no changes. A Redis then gets only `PING`, because it would load everything again after each new
-//! connection.
 
 use std::io;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::backlog::Backlog;
 use super::replies::Replies;
@@ -36,7 +33,6 @@ use quorate_base::resp::RequestReader;
 use quorate_base::{Error, Reply};
 use quorate_cluster::Node;
 use quorate_host::{Stream, random_u64};
-use quorate_machine::NOT_FINAL;
 use quorate_machine::feed::{replication_key, standby_key};
 use quorate_machine::rdb::file::Dialect;
 
@@ -44,10 +40,7 @@ use quorate_machine::rdb::file::Dialect;
 const PARTS_AHEAD: usize = 1;
 /// Bytes that are given to the socket at once.
 const PIECE_BYTES: usize = 256 << 10;
-/// How often a replica that gets no changes hears from this node.
-const PING_INTERVAL: Duration = Duration::from_secs(1);
 const HOST_BYTES_MAX: usize = 255;
-const PING: &[u8] = b"*1\r\n$4\r\nPING\r\n";
 
 /// What a client wants from `SYNC`.
 #[derive(Debug, Clone, Default)]
@@ -119,10 +112,7 @@ impl Replica {
     /// Finds out what the client gets, and returns the reply to `PSYNC`.
     async fn prepare(&mut self, node: &Node, args: &[Bytes]) -> quorate_base::Result<String> {
         let (is_native, key) = (self.dialect == Dialect::Quorate, self.stream_key());
-        if is_native && !node.feeds().knows_standbys() {
-            return Err(Error::Invalid(NOT_FINAL.into()));
-        }
-        let follows = !self.wants_only_file && self.content == Content::All && node.feeds().knows_feeds();
+        let follows = !self.wants_only_file && self.content == Content::All;
         if !follows {
             let mut export = Export::prepare(node, self.content).await?;
             export.dialect = if is_native {
@@ -145,21 +135,14 @@ impl Replica {
         let libraries = node.functions().libraries().await?.version();
         let mut export = Export::prepare(node, Content::All).await?;
         export.dialect = self.dialect;
-        let position = match export.cut {
-            // A cut doesn't stop changes of libraries, so one may be neither in the file nor behind its offset.
-            Some(_)
-                if !node
-                    .functions()
-                    .libraries()
-                    .await
-                    .is_ok_and(|now| now.version() == libraries) =>
-            {
-                Err(Error::Retry(
-                    "the libraries of functions have just changed".into(),
-                ))
-            }
-            Some(cut) => node.feeds().feed_position(&backlog.filter, cut).await,
-            None => unreachable!("an export of all keys has made its copy"),
+        // A cut doesn't stop changes of libraries, so one may be neither in the file nor behind its offset.
+        let now = node.functions().libraries().await;
+        let position = if now.is_ok_and(|now| now.version() == libraries) {
+            node.feeds().feed_position(&backlog.filter, export.cut).await
+        } else {
+            Err(Error::Retry(
+                "the libraries of functions have just changed".into(),
+            ))
         };
         if position.is_err() {
             export.end(node).await;
@@ -176,7 +159,7 @@ impl Replica {
         if export.is_none() && backlog.is_none() {
             return Ok(());
         }
-        let (node, follows, only_file) = (link.node, backlog.is_some(), self.wants_only_file);
+        let (node, follows) = (link.node, backlog.is_some());
         if follows {
             let replica = Following {
                 host: self.host.take().unwrap_or_else(|| host_of(link.client.address())),
@@ -189,10 +172,11 @@ impl Replica {
         let key = self.stream_key();
         let sending = Box::pin(async move {
             if let Some(export) = &export
-                && (!link.send(export, stream).await? || only_file)
+                && !link.send(export, stream).await?
             {
                 return Ok(());
             }
+            let Some(backlog) = backlog else { return Ok(()) };
             let (client, shared) = (link.client, link.shared);
             tokio::select! {
                 biased;
@@ -368,20 +352,14 @@ impl Link<'_> {
     /// would take them for a part of it.
     async fn accompany(
         &mut self,
-        mut backlog: Option<Box<Backlog>>,
+        mut backlog: Box<Backlog>,
         mut has_loaded: bool,
         stream: &mut Stream,
     ) -> io::Result<()> {
         let (node, id) = (self.node, self.id);
         let (mut reader, mut buffer) = (RequestReader::default(), BytesMut::new());
-        if backlog.is_none() {
-            tracing::warn!(
-                client = id,
-                "SYNC: later writes are not replicated before the upgrade is finalized"
-            );
-        }
         loop {
-            let mut next = Box::pin(next_bytes(node, backlog.as_deref()));
+            let mut next = Box::pin(backlog.following(node));
             let bytes = loop {
                 while let Some(request) = reader.next(&mut buffer).map_err(io::Error::other)? {
                     if let Some(offset) = acknowledged(&request) {
@@ -406,24 +384,9 @@ impl Link<'_> {
             let bytes = bytes
                 .inspect_err(|why| tracing::warn!(client = id, "a replica has to connect again: {why}"))?;
             self.pass_on(&bytes, STALL, stream).await?;
-            if let Some(backlog) = &mut backlog {
-                backlog.offset += bytes.len() as u64;
-            }
+            backlog.offset += bytes.len() as u64;
         }
     }
-}
-
-async fn next_bytes(node: &Node, backlog: Option<&Backlog>) -> io::Result<BytesMut> {
-    if let Some(backlog) = backlog {
-        return backlog.following(node).await;
-    }
-    sleep(PING_INTERVAL).await;
-    if node.feeds().knows_feeds() {
-        return Err(io::Error::other(
-            "the upgrade is final, so it can get changes now",
-        ));
-    }
-    Ok(PING.into())
 }
 
 #[cfg(test)]

@@ -194,7 +194,7 @@ impl Loan {
     ///
     /// # Errors
     /// The key is too long.
-    pub fn push(&self, key: &Bytes) -> Result<Command, Reply> {
+    fn push(&self, key: &Bytes) -> Result<Command, Reply> {
         let has_scores = matches!(self.side, Side::Lowest | Side::Highest);
         let mut args = vec![key.clone()];
         // A member that was added again meanwhile keeps its newer score.

@@ -11,7 +11,6 @@ use crate::commands::with_returned;
 use crate::feed::Feed;
 use crate::keyspace::slots::place_of;
 use crate::keyspace::{Database, FrozenDatabase, Slot, Stored};
-use crate::locks::Scope;
 use crate::rdb::Refused;
 use crate::rdb::file::{Dialect, FileWriter};
 use crate::shard::Shard;
@@ -33,15 +32,6 @@ struct Returned {
     expires: Option<Millis>,
     /// Whether the pops had taken all its elements, so that the shard lacks the key.
     is_absent: bool,
-}
-
-/// Which state of a shard to copy.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Moment {
-    /// The one in which all slots are closed under this id, and no transaction changes them any more.
-    Closed(u64),
-    /// Any state in which all transactions are decided that were prepared up to this log entry.
-    Since(u64),
 }
 
 /// The keys of a shard at one moment, and its libraries of functions. Later writes don't change them.
@@ -79,14 +69,10 @@ pub struct Part {
 }
 
 impl Shard {
-    /// Copies the keys, if the shard is in that state.
+    /// Copies the keys, if all slots are closed under this id and no transaction changes them any more.
     #[must_use]
-    pub fn copy(&self, moment: Moment) -> Option<ShardCopy> {
-        let is_now = match moment {
-            Moment::Closed(id) => self.is_still(id),
-            Moment::Since(index) => self.is_decided(&Scope::All, index),
-        };
-        (is_now && !self.keyspace().is_unloaded).then(|| self.copied(OVERDUE_MS))
+    pub fn copy(&self, id: u64) -> Option<ShardCopy> {
+        (self.is_still(id) && !self.keyspace().is_unloaded).then(|| self.copied(OVERDUE_MS))
     }
 
     /// Ends all prepared transactions, and copies the keys: those in `commits` are committed, and the others aborted. `index` is that of

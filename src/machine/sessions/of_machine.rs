@@ -15,8 +15,6 @@ pub struct SessionFigures {
     pub live: u64,
     /// The memory of clients' live sessions and their replies.
     pub bytes: u64,
-    /// When the group began to follow [`Rules::LASTING_SESSIONS`], if it had sessions then.
-    pub upgraded: Option<Millis>,
 }
 
 /// What a group knows about the session of an id.
@@ -51,7 +49,6 @@ impl<T: Record> Sessions<T> {
         SessionFigures {
             live: self.queues.live.len() as u64,
             bytes: if counts { self.bytes } else { 0 },
-            upgraded: self.history.upgraded,
         }
     }
 
@@ -68,6 +65,16 @@ impl Machine {
         match self {
             Machine::Shard(shard) => shard.head.sessions.figures(self.time(), self.rules()),
             Machine::Coordinator(coordinator) => coordinator.outcomes.figures(self.time(), self.rules()),
+        }
+    }
+
+    /// When the group began to follow [`Rules::LASTING_SESSIONS`], if it had sessions then. `Millis::MAX` if it has yet to.
+    #[must_use]
+    pub fn sessions_upgraded_at(&self) -> Option<Millis> {
+        match self {
+            _ if !lasts_under(self.rules()) => Some(Millis::MAX),
+            Machine::Shard(shard) => shard.head.sessions.history.upgraded,
+            Machine::Coordinator(coordinator) => coordinator.outcomes.history.upgraded,
         }
     }
 

@@ -207,7 +207,7 @@ impl Formatted for SnapshotResponse<TypeConfig> {
     }
 }
 
-/// The bytes of wire version 16. They may only change when no release speaks that version any more.
+/// These bytes may only change when no supported release speaks wire version 20 any more.
 #[cfg(test)]
 mod tests {
     use openraft::EntryPayload;

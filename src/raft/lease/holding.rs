@@ -22,7 +22,7 @@ use crate::state::shared::{Shared, State};
 use crate::{Group, TypeConfig, Vote, format};
 use quorate_base::measures::Count;
 use quorate_base::{Millis, Mutant, NodeId, mutant};
-use quorate_machine::{Read, ReadOutcome, Rules, Seen};
+use quorate_machine::{Read, ReadOutcome, Seen};
 
 /// A lease survives one lost renewal, and a round trip of 80 ms.
 const RENEW_EVERY: Duration = Duration::from_millis(70);
@@ -265,10 +265,6 @@ impl Group {
             return None;
         }
         shared.with(|state| {
-            // Nodes of earlier releases give no promises, and forget them if a node goes back to such a release.
-            if state.machine.rules() < Rules::READ_LEASES {
-                return None;
-            }
             if state.machine.takes_long([read]) || state.machine.needs_watches(read) {
                 return None;
             }

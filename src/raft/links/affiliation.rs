@@ -19,13 +19,10 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::copies::Process;
 use super::greeting;
 use super::link::Links;
-use super::newcomers::node_at;
 use super::wire::Hello;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_host::Stream;
 
-/// The wire version since which nodes exchange an [`Introduction`].
-const SINCE: u32 = 20;
 /// Only the nodes with the lowest ids are compared, so that an introduction fits into [`greeting::HELLO_BYTES_MAX`].
 const NODES_MAX: usize = 128;
 
@@ -145,7 +142,7 @@ impl Links {
         }
     }
 
-    /// Ends the handshake. Returns the peer's process, unless its wire version is too old to tell.
+    /// Ends the handshake. Returns the peer's process.
     ///
     /// # Errors
     /// The peer belongs to another cluster, or one of the two nodes runs twice.
@@ -153,13 +150,9 @@ impl Links {
         &self,
         stream: &mut Stream,
         (mine, theirs): (&Hello, &Hello),
-        version: u32,
         dialled: Option<NodeId>,
-    ) -> io::Result<Option<Process>> {
+    ) -> io::Result<Process> {
         let peer = theirs.node;
-        if version < SINCE {
-            return self.vet_older(mine, theirs, dialled).await.map(|()| None);
-        }
         let own = Introduction {
             affiliation: self.affiliation(),
             trusted: *self.inner.trusted.lock(),
@@ -179,28 +172,7 @@ impl Links {
         if !mine.is_foreign_to(theirs) && self.knows(peer) {
             self.refuse_copies(peer, &own, &other)?;
         }
-        Ok(Some(other.process))
-    }
-
-    /// A node of 0.3.0 tells neither a token nor addresses. So its cluster has to be the one at the address that this node has for it.
-    async fn vet_older(&self, mine: &Hello, theirs: &Hello, dialled: Option<NodeId>) -> io::Result<()> {
-        let peer = theirs.node;
-        if mine.cluster_id.is_some() && (theirs.cluster_id.is_none() || mine.cluster_id == theirs.cluster_id)
-        {
-            return Ok(());
-        }
-        if !self.inner.token.lock().is_empty() {
-            return Err(refusal(peer, "that one runs a release without `token`"));
-        }
-        if dialled.is_some() {
-            return Ok(());
-        }
-        let address = self.address_of(peer);
-        let address = address.ok_or_else(|| refusal(peer, "this one knows no such node"))?;
-        match node_at(self.inner.options.network.as_ref(), &address).await {
-            Ok(found) if found == (peer, theirs.cluster_id) => Ok(()),
-            _ => Err(refusal(peer, &format!("that one is not found at {address}"))),
-        }
+        Ok(other.process)
     }
 }
 

@@ -52,10 +52,10 @@ impl Copies {
 
 impl Links {
     pub(super) fn process_of(&self, peer: NodeId) -> Option<Process> {
-        self.inner.conns.read().get(&peer)?.process.clone()
+        Some(self.inner.conns.read().get(&peer)?.process.clone())
     }
 
-    /// The peer address at which this node or a linked one runs, by its own account. Nodes of 0.3.0 give none.
+    /// The peer address at which this node or a linked one runs, by its own account.
     #[must_use]
     pub fn running_at(&self, node: NodeId) -> Option<String> {
         if node == self.inner.options.node {

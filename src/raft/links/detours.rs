@@ -24,7 +24,6 @@ use super::peers::Peer;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_host::until_beat;
 
-const SINCE_VERSION: u32 = 19;
 const LOOK: Duration = Duration::from_millis(250);
 /// Pause between two rounds of probes.
 const REST: Duration = Duration::from_secs(1);
@@ -138,7 +137,7 @@ impl Links {
     /// The paths to probe. Each round has other relays, if there are many.
     fn paths(&self, peer: NodeId, current: Option<NodeId>, round: usize) -> BTreeSet<Option<NodeId>> {
         let mut relays = self.connected();
-        relays.retain(|&node| node != peer && self.version(node) >= Some(SINCE_VERSION));
+        relays.retain(|&node| node != peer);
         let some = relays
             .iter()
             .cycle()

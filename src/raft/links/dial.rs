@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::detours::Detour;
+use super::greeting::NoCommonVersion;
 use super::link::Links;
 use super::peers::Peer;
 use super::whereabouts::Whereabouts;
@@ -29,6 +30,8 @@ pub struct Missing {
     pub address: String,
     /// The last known reason, for people.
     pub why: String,
+    /// Whether it runs a release that has no wire version in common with this one.
+    pub is_incompatible: bool,
 }
 
 impl std::fmt::Display for Missing {
@@ -43,6 +46,7 @@ pub(crate) struct Trouble {
     why: String,
     /// True if the peer answered, but its hello doesn't match ours.
     refused: bool,
+    is_incompatible: bool,
 }
 
 impl Links {
@@ -60,18 +64,21 @@ impl Links {
             why: troubles
                 .get(&node)
                 .map_or_else(|| "not connected yet".into(), |trouble| trouble.why.clone()),
+            is_incompatible: troubles.get(&node).is_some_and(|trouble| trouble.is_incompatible),
         });
         shown.collect()
     }
 
     /// Records that a peer's hello doesn't match ours.
     pub(crate) fn note_refusal(&self, node: NodeId, why: &io::Error) {
+        let is_incompatible = matches!(why.get_ref(), Some(cause) if cause.is::<NoCommonVersion>());
         let why = why.to_string();
         let before = self.inner.troubles.lock().insert(
             node,
             Trouble {
                 why: why.clone(),
                 refused: true,
+                is_incompatible,
             },
         );
         // The link is tried again every second, and the same reason isn't logged again.
@@ -88,10 +95,14 @@ impl Links {
             }
             _ => error.to_string(),
         };
-        self.inner
-            .troubles
-            .lock()
-            .insert(node, Trouble { why, refused: false });
+        self.inner.troubles.lock().insert(
+            node,
+            Trouble {
+                why,
+                refused: false,
+                is_incompatible: false,
+            },
+        );
     }
 
     async fn connect(&self, peer: NodeId, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
@@ -169,7 +180,14 @@ impl Links {
             let mut troubles = self.inner.troubles.lock();
             if !troubles.get(&peer).is_some_and(|trouble| trouble.refused) {
                 let why = "it can be reached, but has not connected to this node yet".into();
-                troubles.insert(peer, Trouble { why, refused: false });
+                troubles.insert(
+                    peer,
+                    Trouble {
+                        why,
+                        refused: false,
+                        is_incompatible: false,
+                    },
+                );
             }
         }
     }

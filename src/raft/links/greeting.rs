@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  hello: the newest version ⇄ hello ─▶ offer: the oldest version ⇄ offer ─▶ both speak the highest version that both know
-//!                                   └─ of wire version 15 or earlier: refused, as that node refuses this one
+//!                                   └─ older than this node's oldest: refused
 //! ```
 
 use std::io;
@@ -20,8 +20,6 @@ use quorate_host::{PASSWORD_MARK, PROOF_MARK, Stream};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) const HELLO_BYTES_MAX: usize = 4096;
-/// Nodes of earlier wire versions speak only one, and would take an offer for something else.
-const FIRST_WITH_OFFER: u32 = 16;
 
 /// What a node tells about itself at the start of a link.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -47,20 +45,16 @@ pub(crate) async fn greet(stream: &mut Stream, mine: &Greeting, pool: Pool) -> i
 async fn exchange(stream: &mut Stream, mine: &Greeting, pool: Pool) -> io::Result<(Greeting, Pool)> {
     send(stream, &mine.hello).await?;
     let hello: Hello = codec::decode_first(&receive(stream).await?).map_err(io::Error::other)?;
-    if hello.version < FIRST_WITH_OFFER {
+    send(stream, &(mine.offer, pool)).await?;
+    if hello.version < mine.offer.oldest {
+        // Its offer may have another form. The caller needs only the hello to refuse it by name.
         let offer = Offer {
             oldest: hello.version,
             has_data: false,
         };
-        return Ok((Greeting { hello, offer }, Pool::Unsupported));
+        return Ok((Greeting { hello, offer }, Pool::First { wanted: 1 }));
     }
-    send(stream, &(mine.offer, pool)).await?;
-    let message = receive(stream).await?;
-    let (offer, used) = codec::decode_prefix(&message).map_err(io::Error::other)?;
-    let pool = match &message[used..] {
-        [] => Pool::Unsupported,
-        rest => codec::decode_first(rest).map_err(io::Error::other)?,
-    };
+    let (offer, pool) = codec::decode_first(&receive(stream).await?).map_err(io::Error::other)?;
     Ok((Greeting { hello, offer }, pool))
 }
 
@@ -109,6 +103,16 @@ pub(super) fn wants(first: usize) -> Option<&'static str> {
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "node {node} speaks wire version {theirs}, we {mine}: upgrade all nodes through each release in turn (docs/upgrades.md)"
+)]
+pub(super) struct NoCommonVersion {
+    node: NodeId,
+    theirs: String,
+    mine: String,
+}
+
 /// The wire version for the link to a node that speaks these.
 ///
 /// # Errors
@@ -116,11 +120,11 @@ pub(super) fn wants(first: usize) -> Option<&'static str> {
 pub(crate) fn agree(node: NodeId, theirs: &RangeInclusive<u32>) -> io::Result<u32> {
     let mine = wire::versions();
     highest_common(&mine, theirs).ok_or_else(|| {
-        let why = format!(
-            "node {node} speaks wire version {}, we {}: stop all nodes, then start them with the same release",
-            shown(theirs),
-            shown(&mine)
-        );
+        let why = NoCommonVersion {
+            node,
+            theirs: shown(theirs),
+            mine: shown(&mine),
+        };
         io::Error::new(io::ErrorKind::InvalidData, why)
     })
 }
@@ -137,22 +141,16 @@ fn shown(versions: &RangeInclusive<u32>) -> String {
     format!("{} to {}", versions.start(), versions.end())
 }
 
-/// Checks that two nodes have the same layout, and with a node of 0.1.0 also the same way to confirm reads.
+/// Checks that two nodes have the same layout.
 ///
 /// # Errors
-/// The first difference, in words.
+/// The difference, in words.
 pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
     let node = theirs.node;
     if theirs.layout != mine.layout {
         return Err(format!(
             "node {node} is configured with '{}', we with '{}'",
             theirs.layout, mine.layout
-        ));
-    }
-    if theirs.reads != mine.reads && theirs.version.min(mine.version) < 18 {
-        return Err(format!(
-            "node {node} is configured with reads by {}, we by {}",
-            theirs.reads, mine.reads
         ));
     }
     Ok(())
@@ -184,7 +182,6 @@ mod tests {
                 network: Arc::new(Tcp),
                 peers: peers.clone(),
                 layout: String::new(),
-                reads: String::new(),
                 threads: 1,
                 election_min: Duration::ZERO,
             });
@@ -212,20 +209,25 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_of_0_1_0_tells_nothing_of_further_connections() {
+    async fn a_node_of_an_unsupported_release_is_refused_with_the_versions_and_what_to_do() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address").to_string();
         let mut stream = Tcp.connect(&address).await.expect("it listens");
         let (mut peer, _) = listener.accept().await.expect("a connection");
-        let (hello, offer) = ([17, 2, 0, 1, 0, 0], [16, 1]);
-        let sent = [&[0, 0, 0, 6][..], &hello, &[0, 0, 0, 2], &offer].concat();
-        peer.write_all(&sent).await.expect("it is open");
-        let greeting = Greeting {
-            hello: codec::decode(&hello).expect("a hello"),
-            offer: codec::decode(&offer).expect("an offer"),
+        peer.write_all(&[0, 0, 0, 6, 19, 3, 0, 1, 0, 0])
+            .await
+            .expect("it is open");
+        let mine = Greeting {
+            hello: codec::decode(&[21, 2, 0, 1, 0, 0]).expect("a hello"),
+            offer: codec::decode(&[20, 1]).expect("an offer"),
         };
-        let greeted = greet(&mut stream, &greeting, Pool::First { wanted: 4 }).await;
-        assert_eq!(greeted.expect("it is understood"), (greeting, Pool::Unsupported));
+        let greeted = greet(&mut stream, &mine, Pool::First { wanted: 4 }).await;
+        let (theirs, _) = greeted.expect("its hello is understood");
+        let refused = agree(3, &theirs.speaks()).expect_err("it is too old").to_string();
+        assert!(
+            refused.starts_with("node 3 speaks wire version 19, we 20 to 21: upgrade all nodes"),
+            "{refused}"
+        );
     }
 
     #[test]
@@ -245,15 +247,5 @@ mod tests {
         assert!(wanted(PROOF_MARK).is_some_and(|why| why.contains("secret")));
         assert!(wanted([21, 3, 3, 0]).is_some_and(|why| why.contains("TLS")));
         assert_eq!(wanted(*b"HTTP"), None);
-    }
-
-    #[test]
-    fn an_earlier_release_is_refused_with_the_versions_and_what_to_do() {
-        let refused = agree(3, &(12..=12)).expect_err("it speaks only that").to_string();
-        assert!(
-            refused.starts_with("node 3 speaks wire version 12, we 16"),
-            "{refused}"
-        );
-        assert!(refused.contains("stop all nodes"), "{refused}");
     }
 }

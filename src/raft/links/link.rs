@@ -55,7 +55,6 @@ pub struct LinkOptions {
     pub network: Arc<dyn Network>,
     pub peers: BTreeMap<NodeId, String>,
     pub layout: String,
-    pub reads: String,
     /// The number of threads that run this node's tasks.
     pub threads: usize,
     /// A connection that is silent for less than this doesn't count as broken, since that would start an election (`failover.rs`).
@@ -134,8 +133,7 @@ pub(super) struct Link {
     /// The wire version that both nodes speak.
     version: u32,
     theirs: Greeting,
-    /// `None` before wire version 20.
-    pub(super) process: Option<Process>,
+    pub(super) process: Process,
 }
 
 /// Removes a link when it is no longer served: it has broken, or is dialled on another path.
@@ -163,7 +161,7 @@ impl Links {
             cluster_id: None,
             formed: false,
             layout: options.layout.clone(),
-            reads: options.reads.clone(),
+            unused: String::new(),
         };
         let offer = Offer {
             oldest: *versions().start(),
@@ -333,7 +331,7 @@ impl Links {
             }
         })?;
         let further = match pool {
-            Pool::Unsupported => 0,
+            Pool::Unused => 0,
             Pool::First { wanted: by_peer } => pool::further(wanted, by_peer),
             Pool::Further { index } => return self.accept_further(stream, &theirs, index).await,
             Pool::Relay { to } => return self.relay(stream, &theirs, to).await,
@@ -383,7 +381,7 @@ impl Links {
         mine: &Hello,
         theirs: &Greeting,
         expected: Option<NodeId>,
-    ) -> io::Result<(u32, Option<Process>)> {
+    ) -> io::Result<(u32, Process)> {
         let peer = theirs.hello.node;
         let refused = |e: &io::Error| {
             // Other errors are those of a broken connection.
@@ -396,7 +394,7 @@ impl Links {
         };
         let version = greeting::agree(peer, &theirs.speaks()).inspect_err(refused)?;
         self.compare_volumes(stream, mine, &theirs.hello, version).await?;
-        let vetted = self.vet_peer(stream, (mine, &theirs.hello), version, expected);
+        let vetted = self.vet_peer(stream, (mine, &theirs.hello), expected);
         let process = vetted.await.inspect_err(refused)?;
         // Only now, or an empty node would take the layout of a foreign cluster.
         self.learn_layout(&theirs.hello);

@@ -5,11 +5,11 @@
 //!  `cluster/`: its messages ──┘
 //! ```
 //!
-//! `wire` defines the messages, and since which version they exist. `dial` and `greeting` make the connections to the nodes in `peers`.
+//! `wire` defines the messages, and the versions that this program speaks. `dial` and `greeting` make the connections to the nodes in `peers`.
 //! `detours` and `relay` lead a link through a third node if its direct path is cut or slow. `volumes` refuses outdated data directories,
 //! `affiliation` the empty nodes of other clusters, and `copies` a second process of a node.
 //! `newcomers` serves nodes that want to join the cluster. `incoming` receives snapshots. `commit_index` delays commit indexes, so that they
-//! travel with log entries. `guards` keeps stale calls from doing harm.
+//! travel with log entries.
 
 mod affiliation;
 pub(crate) mod commit_index;
@@ -18,7 +18,6 @@ mod detours;
 mod dial;
 pub(crate) mod framing;
 mod greeting;
-pub(crate) mod guards;
 pub(crate) mod incoming;
 pub(crate) mod link;
 pub(crate) mod network;

@@ -62,9 +62,7 @@ impl From<io::Error> for Unanswered {
             io::ErrorKind::ConnectionRefused => Unanswered::Away("connection refused".into()),
             io::ErrorKind::NotFound => Unanswered::Away(error.to_string()),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe => {
-                Unanswered::Silent(
-                    "it closes the connection; an older version of Quorate takes no new nodes".into(),
-                )
+                Unanswered::Silent("it closes the connection".into())
             }
             _ => Unanswered::Silent(error.to_string()),
         }
@@ -182,7 +180,7 @@ pub async fn hear_newcomer(mut stream: Stream) -> io::Result<Bytes> {
         cluster_id: None,
         formed: false,
         layout: String::new(),
-        reads: String::new(),
+        unused: String::new(),
     };
     let hearing = async {
         let mut greeting = [0; GREETING.len()];
@@ -271,7 +269,6 @@ mod tests {
             network: Arc::new(Tcp),
             peers: peers.clone(),
             layout: String::new(),
-            reads: String::new(),
             threads: 1,
             election_min: Duration::ZERO,
         })

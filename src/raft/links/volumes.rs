@@ -35,8 +35,6 @@ use quorate_base::{Mutant, NodeId, mutant};
 use quorate_host::Stream;
 use quorate_storage::JournalPosition;
 
-/// The wire version since which a link begins with the ids of refills.
-const REFILLS_SINCE: u32 = 19;
 /// The wire version since which nodes tell their journal positions.
 pub(super) const POSITIONS_SINCE: u32 = 21;
 /// How long a starting node waits for a silent peer.
@@ -253,9 +251,6 @@ impl Links {
         theirs: &Hello,
         version: u32,
     ) -> io::Result<()> {
-        if version < REFILLS_SINCE {
-            return Ok(());
-        }
         let (volumes, peer) = (&self.inner.volumes, theirs.node);
         let (my_id, known_here) = (volumes.refills.borrow().own, volumes.refills_of(peer));
         let (their_id, lacks_here, lacks_there) = if version < POSITIONS_SINCE {

@@ -15,8 +15,8 @@ use quorate_base::{GroupId, NodeId, codec, version};
 
 /// The newest version of the messages between nodes that this program speaks. `src/ARCHITECTURE.md` tells how to change them.
 pub(crate) const WIRE_VERSION: u32 = 21;
-/// The oldest version that it speaks: that of the first release. Nodes without a common version refuse each other.
-pub(crate) const WIRE_VERSION_OLDEST: u32 = 16;
+/// The oldest version that it speaks: that of the release before. Nodes without a common version refuse each other.
+pub(crate) const WIRE_VERSION_OLDEST: u32 = 20;
 
 /// The versions that this program speaks, or pretends to.
 #[must_use]
@@ -27,11 +27,11 @@ pub(crate) fn versions() -> RangeInclusive<u32> {
 /// The newest of [`versions`].
 #[must_use]
 pub fn newest_wire_version() -> u32 {
-    version::pretended(WIRE_VERSION)
+    version::pretended(WIRE_VERSION).max(WIRE_VERSION_OLDEST)
 }
 
-/// The first message in both directions. It never changes, because nodes of wire version 15 and earlier must be able to decode it: they
-/// name its version when they refuse the link. New fields belong behind [`Pool`].
+/// The first message in both directions. It never changes, so that nodes of any two releases can name each other's version when they
+/// refuse a link. New fields belong behind [`Pool`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     /// The newest wire version that the node speaks.
@@ -43,8 +43,8 @@ pub(crate) struct Hello {
     pub formed: bool,
     /// The configuration that decides which shard and node has a key. Nodes with different layouts would corrupt each other's data.
     pub layout: String,
-    /// How leaders confirm reads. Up to wire version 17, voters have to agree on it.
-    pub reads: String,
+    /// Always empty. It only keeps its place in the encoding.
+    pub unused: String,
 }
 
 impl Hello {
@@ -64,11 +64,11 @@ pub(crate) struct Offer {
     pub has_data: bool,
 }
 
-/// Follows the [`Offer`] in its message, since wire version 18: which of a link's connections this is.
+/// Follows the [`Offer`] in its message: which of a link's connections this is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Pool {
-    /// The node has sent no such field.
-    Unsupported,
+    /// Never sent. It only keeps its place in the encoding.
+    Unused,
     /// The node wants so many connections in all. The side that accepts a connection always sends this.
     First {
         wanted: u8,
@@ -76,11 +76,11 @@ pub(crate) enum Pool {
     Further {
         index: u8,
     },
-    /// Since wire version 19: none of them. The other side connects to this node, and passes all further bytes on.
+    /// None of them. The other side connects to this node, and passes all further bytes on.
     Relay {
         to: NodeId,
     },
-    /// Since wire version 19: none of them. The other side sends each further byte back.
+    /// None of them. The other side sends each further byte back.
     Probe,
 }
 
@@ -131,22 +131,6 @@ impl Call {
             | Call::Receipt(id, ..)
             | Call::LeaderLost(id, ..) => Some(*id),
             Call::Confirm(_) | Call::Service(_) => None,
-        }
-    }
-
-    /// The wire version that the call came with. Older peers don't get it.
-    #[must_use]
-    pub(crate) fn since(&self) -> u32 {
-        match self {
-            Call::Append(..)
-            | Call::Vote(..)
-            | Call::PreVote(..)
-            | Call::TransferLeader(..)
-            | Call::Snapshot(..)
-            | Call::ReadIndex(..)
-            | Call::Confirm(_)
-            | Call::Service(_) => 16,
-            Call::Lease(..) | Call::Receipt(..) | Call::LeaderLost(..) => 18,
         }
     }
 }
@@ -225,7 +209,7 @@ mod tests {
             cluster_id: Some(7),
             formed: true,
             layout: "ab".into(),
-            reads: "c".into(),
+            unused: "c".into(),
         };
         assert_eq!(bytes(&hello), [16, 2, 1, 7, 1, 2, b'a', b'b', 1, b'c']);
         let offer = Offer {
@@ -239,7 +223,7 @@ mod tests {
         assert_eq!(bytes(&(offer, Pool::Probe)), [16, 1, 4]);
     }
 
-    /// The bytes of wire version 16. They may only change when no release speaks that version any more.
+    /// These bytes may only change when no supported release speaks wire version 20 any more.
     #[test]
     fn messages_are_encoded_as_in_the_versions_that_they_came_with() {
         let request = |body| bytes(&Frame::Request { id: 5, body });
@@ -268,7 +252,6 @@ mod tests {
         assert_eq!(response(Return::Confirm(vec![true])), [1, 5, 6, 1, 1]);
         assert_eq!(response(Return::Service(vote())), [1, 5, 7, 1, b'v']);
         assert_eq!(response(Return::Refused("no".into())), [1, 5, 8, 2, b'n', b'o']);
-        // Those of wire version 18.
         let shard = GroupId::Shard(3);
         assert_eq!(request(Call::Lease(shard, vote())), [0, 5, 8, 1, 3, 1, b'v']);
         let receipt = Call::Receipt(shard, Vote::new_committed(4, 2), 7);

@@ -5,7 +5,6 @@ use super::sketch::{At, Group, Sketch, Standing, is_shard};
 use super::waiting::Waiting;
 use quorate_base::GroupId;
 use quorate_base::limits::COORDINATORS_MAX;
-use quorate_machine::Rules;
 use quorate_machine::map::{ClusterMap, MapChange, Why};
 
 /// Groups that one call creates. They start on their nodes and elect their leaders at the same time.
@@ -17,8 +16,7 @@ impl Plan {
     fn coordinators(&self, map: &ClusterMap) -> u16 {
         let nodes = &self.sketch.nodes;
         let founders = map.nodes.values().filter(|member| member.nonce == 0).count();
-        let grows = Rules::from(map.version) >= Rules::REPLICAS
-            && founders < map.nodes.len()
+        let grows = founders < map.nodes.len()
             && founders <= map.coordinators().into()
             && nodes
                 .iter()

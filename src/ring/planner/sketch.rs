@@ -226,7 +226,7 @@ fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
                 Standing::Stays
             };
             Node {
-                sick: seen.is_long_sick(map, id),
+                sick: seen.is_long_sick(id),
                 room: seen.room.get(&id).copied().unwrap_or(u64::MAX),
                 ..Node::new(id, zone, standing, seen.away.contains_key(&id))
             }

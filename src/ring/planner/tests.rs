@@ -394,13 +394,8 @@ fn groups_leave_sick_nodes_until_they_have_healthy_majorities() {
             .filter(|it| it.contains(&1) && it.contains(&2))
             .count()
     };
-    let concerned = with_both(&world);
-    (world.seen.sick, world.seen.now) = ([(1, 0), (2, 0)].into(), SICK_MS);
-    assert!(
-        concerned > 0 && world.settle() == 0,
-        "older nodes can't read such a move"
-    );
-    (world.map.version, world.seen.now) = (Rules::SICK_MOVES.into(), SICK_MS - 1);
+    assert!(with_both(&world) > 0);
+    (world.seen.sick, world.seen.now) = ([(1, 0), (2, 0)].into(), SICK_MS - 1);
     assert_eq!(next_changes(&world.map, &world.seen), [], "they may recover");
     world.settle();
     assert_eq!(with_both(&world), 0);

@@ -7,9 +7,7 @@ use super::{Job, Number, Tried};
 use crate::{Execution, Gather, Optimistic, Plan, Ran, Transaction, Used, Work};
 use quorate_base::{GroupId, Mutant, Reply, RequestId, mutant};
 use quorate_machine::key_table::key_hash;
-use quorate_machine::{
-    Command, Condition, Failed, Member, Rank, RequestOption, Rules, Segment, Terms, Touches,
-};
+use quorate_machine::{Command, Condition, Failed, Member, Rank, RequestOption, Segment, Terms, Touches};
 
 /// Which replies of each shard belong to one part of a commit.
 type Share = Vec<(u16, Range<usize>)>;
@@ -49,25 +47,25 @@ pub struct Commit {
 impl Commit {
     /// The commit of one request. The plan keeps only how to merge replies.
     #[must_use]
-    pub fn of(request: &Execution, plan: &mut Plan, rules: Rules) -> Commit {
+    pub fn of(request: &Execution, plan: &mut Plan) -> Commit {
         let mut commit = Commit::default();
         if request.is_pipeline {
             commit.mark(plan, request.each_transaction());
         }
-        commit.mark_read(request, plan, rules);
+        commit.mark_read(request, plan);
         commit.work = std::mem::take(&mut plan.work);
-        commit.with_segments(rules)
+        commit.with_segments()
     }
 
     /// The commit of jobs that have plans. Each shard runs their commands in the order of the jobs. The plans keep only how to merge
     /// replies: if the commit fails, the jobs are planned again.
     #[must_use]
-    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a mut Job>, rules: Rules) -> Commit {
+    pub fn of_plans<'a>(jobs: impl Iterator<Item = &'a mut Job>) -> Commit {
         let mut commit = Commit::default();
         for job in jobs {
             let plan = job.plan.get_or_insert_default();
             commit.mark(plan, job.request.each_transaction());
-            commit.mark_read(&job.request, plan, rules);
+            commit.mark_read(&job.request, plan);
             let mut work = std::mem::take(&mut plan.work);
             if mutant::is(Mutant::WatchesLeftOut) {
                 for work in work.values_mut() {
@@ -76,7 +74,7 @@ impl Commit {
             }
             commit.add(work, job.number);
         }
-        commit.with_segments(rules)
+        commit.with_segments()
     }
 
     /// The commit of computed jobs. They have read what `touched` names, and `commands` repeat their effects. `plan` splits commands and
@@ -124,8 +122,7 @@ impl Commit {
         commit.mark(&effects, transactions.iter().cloned());
         commit.add(std::mem::take(&mut effects.work), None);
         commit.effects = (commands.len() > writes).then_some((effects, writes));
-        // There are no transactions under older rules.
-        Some(commit.with_segments(Rules::SEGMENTS))
+        Some(commit.with_segments())
     }
 
     /// Notes where the transactions of the plan that is added next will end on each shard.
@@ -145,8 +142,8 @@ impl Commit {
     }
 
     /// Keeps the replies to the plan that is added next off the disk, if its request can simply run again when they are lost.
-    fn mark_read(&self, request: &Execution, plan: &mut Plan, rules: Rules) {
-        if rules < Rules::UNRECORDED_READS || request.id.is_some() || !request.only_reads() {
+    fn mark_read(&self, request: &Execution, plan: &mut Plan) {
+        if request.id.is_some() || !request.only_reads() {
             return;
         }
         for (shard, work) in &mut plan.work {
@@ -156,16 +153,10 @@ impl Commit {
         }
     }
 
-    fn with_segments(mut self, rules: Rules) -> Commit {
-        if rules >= Rules::SEGMENTS {
-            for (shard, segments) in std::mem::take(&mut self.segments) {
-                self.work
-                    .entry(shard)
-                    .or_default()
-                    .terms
-                    .options
-                    .add(RequestOption::Segments(segments));
-            }
+    fn with_segments(mut self) -> Commit {
+        for (shard, segments) in std::mem::take(&mut self.segments) {
+            let options = &mut self.work.entry(shard).or_default().terms.options;
+            options.add(RequestOption::Segments(segments));
         }
         self
     }

@@ -13,7 +13,7 @@ use crate::{Execution, Optimistic, Outcome, Plan, Ran, Route, Situation, classif
 use quorate_base::bounds::{OPTIMISTIC_TRIES_MAX, SHARED_TRIES_MAX};
 use quorate_base::{Error, GroupId, Mutant, RequestId, Result, RetryReason, Rollback, mutant};
 use quorate_machine::key_table::key_hash;
-use quorate_machine::{Command, Condition, Rules, unrecorded};
+use quorate_machine::{Command, Condition, unrecorded};
 
 /// A job with a plan leaves the batches after so many have failed because of other jobs. Each failure removes only some of those.
 const SKIPS_MAX: u32 = 3;
@@ -255,7 +255,7 @@ impl Job {
         }
         if let Route::Compute { is_alone } = route {
             (self.plan, self.is_alone, self.conflicts) = (None, is_alone, 0);
-            self.has_own_txn = self.number.is_some() && situation.rules() < Rules::NUMBERED_BATCHES;
+            self.has_own_txn = false;
             self.timeouts = u32::from(is_alone && !situation.are_led(&Vec::from_iter(&self.keys)));
         }
         *self.route.insert(route)

@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate_base::events::Events;
 use quorate_base::{Error, RetryReason};
-use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Rules, Seen};
+use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Seen};
 use quorate_txn::{Commit, Job, Outcome, Plan, Protocol, Ran, Route, Scratch, Transaction, Tried, Used};
 
 use super::World;
@@ -102,7 +102,7 @@ impl World {
                 None => return Tried::KeepsChanging,
             },
             _ => {
-                let commit = Commit::of(&job.request, &mut plan, Rules::NEWEST);
+                let commit = Commit::of(&job.request, &mut plan);
                 let strict = job.request.is_all_or_nothing();
                 if route == Route::Write {
                     self.write(gateway, &commit, strict).await
@@ -134,7 +134,7 @@ impl World {
 
     /// Commits jobs that have plans. An error is the result of all of them.
     async fn merge(self: &Rc<Self>, gateway: &Gateway, all: &mut [Ticket]) -> Result<Vec<Tried>, Tried> {
-        let commit = Commit::of_plans(all.iter_mut().map(|ticket| &mut ticket.job), Rules::NEWEST);
+        let commit = Commit::of_plans(all.iter_mut().map(|ticket| &mut ticket.job));
         let mut replies = match self.commit(gateway, &commit, &all[0].job).await {
             Ok(Ended::Failed(shard, failed)) => {
                 self.count("batches with a strict failure");

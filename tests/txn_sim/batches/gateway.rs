@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Millis, RequestId, Result, RetryReason};
-use quorate_machine::{Command, Condition, Held, Rules};
+use quorate_machine::{Command, Condition, Held};
 use quorate_txn::{
     BatchId, Driver, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Plan, Route, Scheduler,
     Situation, Tried, serve,
@@ -118,10 +118,6 @@ impl Gateway {
 struct Known<'a>(&'a World);
 
 impl Situation for Known<'_> {
-    fn rules(&self) -> Rules {
-        Rules::NEWEST
-    }
-
     fn are_led(&self, keys: &[&bytes::Bytes]) -> bool {
         keys.iter()
             .all(|key| self.0.is_led(GroupId::Shard(shard_of(key))))
@@ -137,14 +133,6 @@ impl Situation for Known<'_> {
 
     fn shard_of(&self, _: &Command) -> Option<u16> {
         unreachable!("independent commands are simulated with whole nodes")
-    }
-
-    fn has_events(&self) -> bool {
-        false
-    }
-
-    fn has_feeds(&self) -> bool {
-        self.0.profile.has_feed
     }
 }
 

@@ -18,20 +18,8 @@ pub(super) const ANSWER: Duration = Duration::from_millis(1500);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Unanswered {
     Silent,
-    /// The release of the node doesn't know the request.
-    OlderRelease,
     /// The keys of the shard are still being counted.
     Counting,
-}
-
-impl Unanswered {
-    pub(super) fn by(router: &Router, node: NodeId, request: &PeerRequest) -> Unanswered {
-        if router.linked().contains(&node) && !router.understands(node, request) {
-            Unanswered::OlderRelease
-        } else {
-            Unanswered::Silent
-        }
-    }
 }
 
 /// The merged answers of the nodes.
@@ -57,7 +45,7 @@ pub(super) async fn ask_all(
     for (node, reply) in nodes.into_iter().zip(replies) {
         match reply {
             Some(PeerReply::Activity(reply)) => answers.push((node, reply)),
-            _ => unanswered.push((node, Unanswered::by(router, node, request))),
+            _ => unanswered.push((node, Unanswered::Silent)),
         }
     }
     (answers, unanswered)

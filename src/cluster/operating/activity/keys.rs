@@ -62,17 +62,16 @@ async fn of_shard(
     let leader = router.leader(shard);
     voters.sort_by_key(|&node| node != leader);
     // Enough for one replica that hangs.
-    let (deadline, mut why) = (Instant::now() + 2 * (WAIT + ANSWER), Unanswered::OlderRelease);
+    let deadline = Instant::now() + 2 * (WAIT + ANSWER);
     for node in voters {
         let limit = deadline.min(Instant::now() + WAIT + ANSWER);
         match router.ask_member(node, shard, request, limit).await {
             Some(PeerReply::Activity(ActivityReply::Keys { count, age_ms })) => return Ok((count, age_ms)),
             Some(PeerReply::Activity(ActivityReply::Counting)) => return Err(Unanswered::Counting),
-            _ if Unanswered::by(router, node, request) == Unanswered::Silent => why = Unanswered::Silent,
             _ => {}
         }
     }
-    Err(why)
+    Err(Unanswered::Silent)
 }
 
 fn sum(counts: &[Arc<KeyCount>]) -> KeyCount {

@@ -18,7 +18,6 @@ use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::shown;
 use quorate_base::{Error, GroupId, Result};
 use quorate_host::{blocking, spawn};
-use quorate_machine::Rules;
 use quorate_machine::commands::{Append, FeedCommand};
 use quorate_machine::feed::{Description, FeedStep, Filter, Format, Page};
 use quorate_txn::feed::Merger;
@@ -152,9 +151,9 @@ impl Merging {
         Ok(())
     }
 
-    /// Registers the feed of replicas, so that gateways keep transactions apart for it. It may be older than the rules that allow this.
+    /// Registers the feed of replicas, so that gateways keep transactions apart for it.
     async fn register(&mut self) -> Result<()> {
-        if !self.is_registered && self.context.planner.agreed_rules() >= Rules::LEAN_FEEDS {
+        if !self.is_registered {
             self.is_registered = self.context.feeds.register_feed(&self.stored.feed.filter).await?;
         }
         Ok(())

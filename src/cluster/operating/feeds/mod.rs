@@ -23,15 +23,14 @@ use crate::operating::services::users::ClusterUsers;
 use crate::rpc::known_users::KnownUsers;
 use crate::serving::execute::Executor;
 use crate::serving::execute::context::Context;
-use crate::serving::execute::planner::Planner;
 use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::shown;
 use quorate_base::{Error, Millis, Reply, RequestId, Result};
 use quorate_host::random_u64;
+use quorate_machine::Command;
 use quorate_machine::commands::FeedCommand;
 use quorate_machine::feed::{Description, Feed, Filter, Format, Options, Progress};
 use quorate_machine::values::stream::Id;
-use quorate_machine::{Command, Rules};
 use quorate_txn::{Execution, Outcome};
 
 /// How long a feed may take to begin. Its registration waits for silent nodes, and its first cut for open transactions.
@@ -64,24 +63,11 @@ pub fn new_feed(key: &[u8], options: Options, format: Format) -> Feed {
 
 pub struct Feeds {
     pub(crate) users: KnownUsers,
-    pub(crate) planner: Arc<Planner>,
     pub(crate) executor: Arc<Executor>,
     pub(crate) cluster_users: Arc<ClusterUsers>,
 }
 
 impl Feeds {
-    /// Whether feeds can be created. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_feeds(&self) -> bool {
-        self.planner.agreed_rules() >= Rules::FEEDS
-    }
-
-    /// Whether standbys can get the native form. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_standbys(&self) -> bool {
-        self.planner.agreed_rules() >= Rules::STANDBYS
-    }
-
     pub(crate) async fn on_feed(
         &self,
         context: &Context,
@@ -137,9 +123,6 @@ impl Feeds {
     /// # Errors
     /// The key's shard doesn't answer.
     pub async fn describe_feed(&self, key: &Bytes) -> Result<Option<Description>> {
-        if !self.knows_feeds() {
-            return Ok(None);
-        }
         described(
             self.on_feed(&Context::default(), key, FeedCommand::Describe, None)
                 .await?,

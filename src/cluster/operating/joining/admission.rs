@@ -5,7 +5,7 @@ use crate::rpc::payloads::{Admission, Applicant, NotAdmitted};
 use crate::rpc::router::Router;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_machine::map::{ClusterMap, MapChange, Member};
-use quorate_machine::{Body, Read, Request, Rules, Seen};
+use quorate_machine::{Body, Read, Request, Seen};
 use quorate_raft::Group;
 
 /// How often the map may change between a look at it and the newcomer's own change.
@@ -90,7 +90,7 @@ fn entry_of(map: &ClusterMap, id: NodeId, member: Member, grows: bool) -> MapCha
     let is_third = !map.nodes.contains_key(&id) && map.staying() == 2;
     let node = MapChange::Node(id, member);
     let has_too_few = grows && map.replication == 1 || map.replication == 2;
-    if is_third && has_too_few && Rules::from(map.version) >= Rules::REPLICAS {
+    if is_third && has_too_few {
         return MapChange::Planned(map.epoch, vec![node, MapChange::Replicas(3)]);
     }
     node
@@ -108,7 +108,7 @@ fn step(map: &ClusterMap, applicant: &Applicant, running: &[NodeId]) -> Step {
         return Step::Refuse(NotAdmitted::Removed(id, map.removed_at.get(&id).copied()));
     }
     // A node that is gone may have left its address to one with other data. But an empty node there is the same one after the loss of its
-    // disk. It is told the id, and asks for it with `PeerRequest::Readmit`, so a node of 0.2.0, which wouldn't refill itself, never gets it.
+    // disk. It is told the id, and asks for it with `PeerRequest::Readmit`, by which it confirms that it will refill itself.
     let taken = map.nodes.iter().filter(|(id, node)| {
         let counts = running.contains(id) || known.is_none() && !node.leaves;
         Some(**id) != known && counts && node.peer.eq_ignore_ascii_case(&member.peer)
@@ -153,7 +153,7 @@ fn step_for_emptied(map: &ClusterMap, applicant: &Applicant, running: &[NodeId])
         return Step::Refuse(NotAdmitted::Address(id, peer.clone()));
     }
     // The old directory may turn up at another address. It lacks the votes and entries of the new one, so it must be refused then.
-    if ![0, *nonce].contains(&before.nonce) && Rules::from(map.version) >= Rules::NEW_NONCES {
+    if ![0, *nonce].contains(&before.nonce) {
         return Step::Renew(id, *nonce);
     }
     Step::Done(id)
@@ -207,13 +207,11 @@ mod tests {
         };
         let two = ClusterMap {
             replication: 1,
-            version: Rules::REPLICAS.into(),
             ..map()
         };
         assert_eq!(after(two.clone(), 3, true).replication, 3);
         assert_eq!(after(two.clone(), 2, true).replication, 1);
-        assert_eq!(after(after(two.clone(), 3, false), 4, true).replication, 1);
-        assert_eq!(after(ClusterMap { version: 3, ..two }, 3, true).replication, 1);
+        assert_eq!(after(after(two, 3, false), 4, true).replication, 1);
     }
 
     #[test]
@@ -231,10 +229,7 @@ mod tests {
 
     #[test]
     fn an_empty_node_gets_the_id_at_its_address_and_the_old_directory_loses_it() {
-        let mut map = ClusterMap {
-            version: Rules::NEW_NONCES.into(),
-            ..map()
-        };
+        let mut map = map();
         assert_eq!(map.change(MapChange::Node(3, member("c:1", 7))), Ok(()));
         let (told, empty) = (
             Step::Refuse(NotAdmitted::Address(3, "c:1".into())),

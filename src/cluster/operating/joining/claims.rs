@@ -33,7 +33,7 @@ use quorate_machine::map::ClusterMap;
 use quorate_raft::{Affiliation, Links, address_hash, ask_as_newcomer, hear_newcomer};
 use quorate_storage::Store;
 
-/// A [`Request`](super::Request) begins with 0 or 1, so nodes of 0.2.0 refuse a claim as malformed.
+/// A [`Request`](super::Request) begins with 0 or 1, so this tells a claim from one.
 const MARK: u8 = 2;
 /// A joined node waits for a claim, so it gets only one in so many rounds. The first node doesn't wait for long.
 const ROUNDS_FOR_JOINED: u64 = 5;
@@ -46,7 +46,7 @@ pub(crate) struct Claim {
     /// The peer addresses of the claimed node and of the sender, by the sender's map.
     address: String,
     pub sender: String,
-    /// Follows the other fields. `None` is the claim of 0.3.0, which refuses any other: to the only founder of a cluster without a token.
+    /// Follows the other fields. `None` if the claim is to the only founder of a cluster without a token.
     #[serde(skip)]
     evidence: Option<Evidence>,
 }

@@ -40,8 +40,7 @@ struct Request {
     /// The cluster and the node that the data directory belongs to. With [`UNKNOWN`], the directory is empty, and the node asks for this id.
     home: Option<(u128, NodeId)>,
     member: Member,
-    /// The token that the cluster must have, if the directory is empty. Follows the other fields unless it is empty itself. Nodes of 0.3.0
-    /// refuse that, which is right, since they have no token.
+    /// The token that the cluster must have, if the directory is empty. Follows the other fields unless it is empty itself.
     #[serde(skip)]
     token: String,
 }

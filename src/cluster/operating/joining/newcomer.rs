@@ -240,7 +240,7 @@ async fn ask_until(
                     home,
                     ..request.clone()
                 };
-                // Seeds of 0.2.0 refuse this. All do while the leader still has a link to the earlier process.
+                // Seeds refuse this while the leader still has a link to the earlier process.
                 for seed in seeds {
                     if let Ok(joined) = ask(network, seed, &request).await {
                         return Ok((joined, true));
@@ -464,7 +464,6 @@ mod tests {
             network: Arc::new(Tcp),
             peers: BTreeMap::new(),
             layout: String::new(),
-            reads: String::new(),
             threads: 1,
             election_min: Duration::ZERO,
         });

@@ -34,7 +34,7 @@ pub async fn leaders(node: &Node) -> Vec<LeaderRow> {
             {
                 Some(PeerReply::WhyLeading(why)) if why.is_empty() => "it has only just taken over".into(),
                 Some(PeerReply::WhyLeading(why)) => why,
-                _ => format!("node {leader} doesn't answer, or runs an older release"),
+                _ => format!("node {leader} doesn't answer"),
             },
         };
         let zone = leader.and_then(|leader| map.nodes.get(&leader)?.zone.clone());

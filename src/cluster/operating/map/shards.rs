@@ -13,9 +13,9 @@ use crate::rpc::payloads::ShardLoad;
 use crate::serving::execute::context::Context;
 use quorate_base::limits::SHARDS_MAX;
 use quorate_base::{Error, GroupId, Millis, Result};
+use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::settings::{SettingsChange, ShardAction};
-use quorate_machine::{NOT_FINAL, Rules, SlotSet};
 use quorate_ring::Ring;
 use quorate_ring::planner::Seen;
 use quorate_ring::slots::flows;
@@ -141,9 +141,6 @@ pub async fn set_shards(node: &Node, context: &Context, shards: u16) -> Result<(
 /// # Errors
 /// As for [`change_map`].
 pub async fn set_auto_shards(node: &Node, context: &Context) -> Result<()> {
-    if Rules::from(read_map(node).await?.version) < Rules::RELEASE_0_3 {
-        return Err(Error::Invalid(NOT_FINAL.into()));
-    }
     node.cluster_settings()
         .store(context, SettingsChange::auto_shards(true))
         .await

@@ -104,9 +104,6 @@ pub async fn change_map(node: &Node, context: &Context, change: MapChange) -> Re
 /// # Errors
 /// As for [`change_map`].
 pub async fn set_replicas(node: &Node, context: &Context, replicas: u16) -> Result<()> {
-    if node.agreed_rules() < quorate_machine::Rules::REPLICAS {
-        return Err(Error::Invalid(quorate_machine::NOT_FINAL.into()));
-    }
     change_map(node, context, MapChange::Replicas(replicas)).await
 }
 

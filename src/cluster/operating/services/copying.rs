@@ -195,12 +195,8 @@ impl Copier {
             id,
             shards: u16::try_from(shards.len()).unwrap_or(u16::MAX),
         };
-        let last = if self.planner.agreed_rules() >= Rules::FEEDS {
-            Body::Feeds(Box::new(cut))
-        } else {
-            close
-        };
-        self.on_closed(shards, &last, STEP * drain).await?;
+        self.on_closed(shards, &Body::Feeds(Box::new(cut)), STEP * drain)
+            .await?;
         Ok(kept)
     }
 

@@ -19,16 +19,15 @@ use crate::rpc::agreed::HOME;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
-use crate::rpc::versions::is_new_policy;
 use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::shards::writer::Writer;
 use crate::serving::execute::time::ClusterTime;
 use crate::serving::memory::Memory;
 use crate::settings::{Setting, SettingValue, Settings};
-use quorate_base::{Error, Millis, Result};
+use quorate_base::{Millis, Result};
 use quorate_machine::settings::{SettingsChange, StoredSettings};
-use quorate_machine::{Body, Coordinator, Machine, Read, Response, Rules, Seen};
+use quorate_machine::{Body, Coordinator, Machine, Read, Response, Seen};
 
 /// Time for a change to reach another node. Nodes that are not linked are retried for so long, because a starting node gets its links one
 /// after another.
@@ -110,17 +109,6 @@ pub struct ClusterSettings {
 }
 
 impl ClusterSettings {
-    fn rules(&self) -> Rules {
-        self.planner
-            .agreed_rules()
-            .max(self.router.map().get().version.into())
-    }
-
-    /// Whether the cluster stores settings. It doesn't until an upgrade from a release that stored none is final.
-    fn stores_settings(&self) -> bool {
-        self.rules() >= Rules::STORED_SETTINGS
-    }
-
     /// `CONFIG SET`. Returns when the change is in effect on all linked nodes.
     ///
     /// # Errors
@@ -133,58 +121,18 @@ impl ClusterSettings {
         if changes.is_empty() {
             return Ok(());
         }
-        let protects =
-            |(setting, value): &(Setting, SettingValue)| *setting == Setting::NeverEvict && value.number > 0;
-        if changes.iter().any(protects) && self.rules() < Rules::PROTECTED_KEYS {
-            let why = "older nodes would ignore never-evict: upgrade all nodes, and run `quorate upgrade --finalize`";
-            return Err(Error::Invalid(why.into()));
-        }
-        // Messages about unstored settings have no place for patterns, and nodes that store none know no later settings.
-        if self.stores_settings()
-            || changes
-                .iter()
-                .any(|(setting, _)| *setting >= Setting::RedeliverPops)
-        {
-            return self.store_values(context, &changes).await;
-        }
-        let changes: Vec<_> = changes
+        let values = changes
             .iter()
-            .map(|(setting, value)| (*setting, value.number))
-            .collect();
-        if changes
-            .iter()
-            .any(|&(setting, value)| is_new_policy(setting, value))
-        {
-            let why = "this maxmemory-policy is available only after the upgrade is finalized: run `quorate upgrade --finalize`";
-            return Err(Error::Invalid(why.into()));
-        }
-        self.change_until_restart(changes).await;
-        Ok(())
-    }
-
-    /// `CONFIG REWRITE`: stores what `CONFIG SET` has changed only in memory, if anything.
-    ///
-    /// # Errors
-    /// As [`ClusterSettings::change_settings`], or the cluster stores no settings yet.
-    pub async fn rewrite_settings(&self, context: &Context) -> Result<()> {
-        let unstored = self.settings.unstored();
-        if unstored.is_empty() {
-            return Ok(());
-        }
-        self.store_values(context, &unstored).await
+            .map(|(setting, value)| (setting.name().into(), Some(setting.show(value))));
+        self.store(context, SettingsChange::Values(values.collect()))
+            .await
     }
 
     /// Removes stored values, so that the config files count again.
     ///
     /// # Errors
-    /// As [`ClusterSettings::rewrite_settings`].
+    /// As [`ClusterSettings::change_settings`].
     pub async fn reset_settings(&self, context: &Context, settings: &[Setting]) -> Result<()> {
-        // A node drops a value that it has only in memory when one is stored.
-        let mut unstored = self.settings.unstored();
-        unstored.retain(|(setting, _)| settings.contains(setting));
-        if !unstored.is_empty() {
-            self.store_values(context, &unstored).await?;
-        }
         let values = settings.iter().map(|setting| (setting.name().into(), None));
         self.store(context, SettingsChange::Values(values.collect()))
             .await
@@ -199,10 +147,6 @@ impl ClusterSettings {
         while let Some(before) = &before
             && let Err(error) = self.store_edits(before, &now).await
         {
-            // Until an upgrade from a release that stored no settings is final, there is nothing to replace.
-            if !self.stores_settings() {
-                return;
-            }
             tracing::warn!("the edited settings of the config are not in effect yet: {error}");
             tokio::time::sleep(POLL_EVERY).await;
         }
@@ -233,9 +177,6 @@ impl ClusterSettings {
     /// # Errors
     /// As [`ClusterSettings::change_settings`].
     pub async fn note_backup(&self, time: Millis) -> Result<()> {
-        if !self.stores_settings() {
-            return Ok(());
-        }
         self.store(
             &Context::default(),
             SettingsChange::BackedUp(time.min(self.time.now())),
@@ -246,7 +187,7 @@ impl ClusterSettings {
     /// Records whether this cluster has taken the place of another, so that clients of that one may go on here.
     ///
     /// # Errors
-    /// As [`ClusterSettings::rewrite_settings`].
+    /// As [`ClusterSettings::change_settings`].
     pub async fn note_replaced(&self, cluster: u128, is_replaced: bool) -> Result<()> {
         let stored = self.newest_settings().await?;
         if stored.replaced_clusters().any(|id| id == cluster) == is_replaced {
@@ -256,21 +197,7 @@ impl ClusterSettings {
             .await
     }
 
-    async fn store_values(&self, context: &Context, changes: &[(Setting, SettingValue)]) -> Result<()> {
-        let shown =
-            |(setting, value): &(Setting, SettingValue)| (setting.name().into(), Some(setting.show(value)));
-        self.store(
-            context,
-            SettingsChange::Values(changes.iter().map(shown).collect()),
-        )
-        .await
-    }
-
     pub(crate) async fn store(&self, context: &Context, change: SettingsChange) -> Result<()> {
-        if !self.stores_settings() {
-            let why = "settings can be stored in the cluster only after the upgrade is finalized: run `quorate upgrade --finalize`";
-            return Err(Error::Invalid(why.into()));
-        }
         match self
             .writer
             .change(context, Body::Settings(Box::new(change)))
@@ -313,9 +240,6 @@ impl ClusterSettings {
     /// # Errors
     /// No leader has answered in time.
     pub async fn newest_settings(&self) -> Result<Arc<StoredSettings>> {
-        if !self.stores_settings() {
-            return Ok(Arc::default());
-        }
         let deadline = Instant::now() + self.planner.request_timeout();
         let reply = self
             .router

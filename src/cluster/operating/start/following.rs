@@ -186,7 +186,7 @@ impl Following {
             Ok(Started::Now(group)) => {
                 tracing::info!(group = %id, "starting a new replica on this node");
                 self.replicas.serve(group.clone());
-                self.replicas.let_vote(group);
+                self.replicas.let_vote(&group);
                 true
             }
             Err(e) => {

@@ -55,7 +55,7 @@ fn has_data(peers: &BTreeMap<NodeId, PeerHello>, nodes: usize) -> Option<bool> {
 /// How long after its start a node waits for links with the joined nodes that have called it. One that is up is linked by then.
 const MEET: Duration = Duration::from_secs(2);
 
-/// How long a claim keeps an empty node from creating a cluster. Nodes of 0.3.0 call again only after 3 s if a call is unanswered.
+/// How long a claim keeps an empty node from creating a cluster. Many rounds of claims fit into it, so a few may be lost.
 const BETWEEN_CLAIMS: Duration = Duration::from_millis(3500);
 
 /// How long an empty node listens for claims before it creates a cluster. If the config names other nodes, all of them must have lost their
@@ -237,15 +237,6 @@ async fn reach_leader(group: &Group, router: &Router) {
     }
 }
 
-/// Lets the replicas here stand for election. A candidate votes for itself, so this waits until the leases that
-/// an earlier process of this node may have granted are over.
-pub(crate) async fn vote(groups: &Groups) {
-    groups.lease_over().await;
-    for group in groups.all() {
-        group.may_elect();
-    }
-}
-
 /// Pause before a node that is being refilled looks at the cluster map again.
 const LOOK: Duration = Duration::from_millis(100);
 /// Time for the first coordinator's leader to send the cluster map.
@@ -300,7 +291,9 @@ pub(crate) async fn refill(groups: Arc<Groups>, router: Router, store: Store, id
         tokio::time::sleep(SAVE_AGAIN).await;
     }
     groups.refilled();
-    vote(&groups).await;
+    for group in groups.all() {
+        group.may_elect();
+    }
     tracing::info!("refilled: the node votes in elections again");
 }
 

@@ -90,7 +90,7 @@ impl Replicas {
                     tracing::info!(%group, "the replica has replayed its log, and rejoins its group");
                     replicas.groups.insert(&replica);
                     replicas.serve(replica.clone());
-                    replicas.let_vote(replica);
+                    replicas.let_vote(&replica);
                 }
                 Ok(None) => {}
                 Err(why) => return drop(fatal.send_replace(Some(why))),

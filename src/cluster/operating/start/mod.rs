@@ -14,6 +14,7 @@ pub(crate) mod next;
 mod opened;
 mod repair;
 mod replicas;
+pub(crate) mod rules;
 pub(crate) mod salvage;
 mod tasks;
 mod term;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use tokio::sync::{oneshot, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use self::announcing::{Announcing, Answer};
 use self::env::Env;
@@ -44,7 +45,7 @@ use crate::rpc::failpoints;
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::router::Router;
 use quorate_base::{Mutant, NodeId, mutant};
-use quorate_config::{ArchiveSection, Config, Reads};
+use quorate_config::{ArchiveSection, Config};
 use quorate_host::BoxFuture;
 use quorate_host::{Listener, Network, Uptime, blocking};
 use quorate_machine::Rules;
@@ -55,9 +56,6 @@ use quorate_raft::{Clocks, ClusterData, Confirmer, Groups, LinkOptions, Links};
 use quorate_ring::Ring;
 use quorate_storage::archive::{Archive, ArchiveOptions};
 use quorate_storage::{Identity, IdentityError, Journal, Snapshots, Store};
-
-/// How often a starting node waits for its groups to follow the cluster's rules.
-const RULES_WAITS_MAX: usize = 5;
 
 /// Why a node did not start. Existing data is unchanged or set aside; an empty data directory may have got its first files.
 #[derive(Debug, thiserror::Error)]
@@ -107,7 +105,6 @@ fn new_links(config: &Arc<Config>, node: NodeId, network: Arc<dyn Network>) -> L
         network,
         peers,
         layout: config.layout(),
-        reads: config.reads(),
         threads: config.threads_of(node),
         election_min: Duration::from_millis(config.timeouts.election_min_ms),
     });
@@ -185,14 +182,6 @@ fn data_of(identity: &Identity, journal: &Journal, last: &ClusterMap) -> Cluster
         ClusterData::Elsewhere
     } else {
         ClusterData::Unknown
-    }
-}
-
-/// With `reads = "lease"`, a leader of 0.1.0 relies on voters for a whole election timeout. This withholds votes for that long, since an
-/// earlier process of this node may have answered such a leader just before it ended.
-fn keep_to_lease(groups: &Groups, config: &Config) {
-    if config.cluster.reads == Reads::Lease {
-        groups.lease_until(Instant::now() + Duration::from_millis(config.timeouts.election_max_ms));
     }
 }
 
@@ -280,7 +269,6 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
         }
         links.fix_layout(&identity.layout);
         volumes::recall(&store, &links, identity, &journal).await?;
-        keep_to_lease(&groups, &config);
         links.introduce(identity.cluster_id, data_of(identity, &journal, &last));
     }
     let callers = Callers::listen(&links, &last, &config, id);
@@ -299,7 +287,6 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     }
     if identity.refilling {
         groups.refill();
-        keep_to_lease(&groups, &config);
     }
     links.introduce(identity.cluster_id, data_of(&identity, &journal, &last));
     callers.add_to(&mut last, identity.cluster_id);
@@ -440,23 +427,4 @@ pub async fn caught_up(node: &Node) {
     if !node.is_refilling() {
         node.inner.links.settle(join::SETTLES).await;
     }
-}
-
-/// Waits until the replicas here follow the cluster's rules. Logs begin with those of the first release, which keep fewer promises. Gives
-/// up after [`join::SETTLES`] if a group has no leader.
-pub async fn newest_rules(node: &Node) {
-    let groups = node.local_groups();
-    let agreed = node.node_state().leader_watch.agreed();
-    for _ in 0..RULES_WAITS_MAX {
-        if tokio::time::timeout(join::SETTLES, agreed.followed_by(&groups))
-            .await
-            .is_ok()
-        {
-            return;
-        }
-        if groups.iter().any(|group| group.leader().0.is_none()) {
-            break;
-        }
-    }
-    tracing::info!("serving clients although some groups still follow older rules");
 }

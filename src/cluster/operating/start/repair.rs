@@ -164,7 +164,7 @@ impl Repairing {
     /// Carries the repair out. Ends early with `None` if the first coordinator gets another leader.
     async fn lead(&self, home: &Group, term: u64) -> Option<()> {
         let leads = || home.leads_in() == Some(term);
-        let version = MapChange::Version(Rules::RECOVERY.into());
+        let version = MapChange::Version(Rules::KNOWN_TO_ALL.into());
         self.log(HOME, Body::Map(Box::new(version)), &leads).await?;
         self.router().look_for_map(Instant::now() + ANSWER).await;
         // The users and settings in the replica here may be newer than this node's copies. Then the entry leaves them as they are.
@@ -209,7 +209,7 @@ impl Repairing {
         }
         map.slots.repair(first, owners);
         self.replace_coordinators(map);
-        map.version = map.version.max(Rules::RECOVERY.into());
+        map.version = map.version.max(Rules::KNOWN_TO_ALL.into());
         map.epoch = id;
         // Only to the replica here, since a later leader has a plan of its own.
         let done = Request::anonymous(Body::Recovered(Box::new(state)));

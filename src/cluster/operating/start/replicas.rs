@@ -101,14 +101,10 @@ impl Replicas {
         join::form(Arc::clone(&self.groups), preferred, timeout)
     }
 
-    /// Lets a new replica stand for election once the node may grant votes. As long as it is a learner, that has no effect.
-    pub(crate) fn let_vote(&self, group: Group) {
-        let groups = Arc::clone(&self.groups);
-        if !groups.is_refilling() {
-            quorate_host::spawn(async move {
-                groups.lease_over().await;
-                group.may_elect();
-            });
+    /// Lets a new replica stand for election, unless the node has lost its votes. As long as it is a learner, that has no effect.
+    pub(crate) fn let_vote(&self, group: &Group) {
+        if !self.groups.is_refilling() {
+            group.may_elect();
         }
     }
 

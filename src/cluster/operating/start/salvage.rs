@@ -16,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::operating::joining::remembered::last_map;
 use quorate_base::{GroupId, NodeId, codec};
 
-use quorate_machine::Rules;
 use quorate_raft::{Remainder, last_batch, remainder};
 use quorate_ring::recovery::LastEntries;
 use quorate_storage::{Identity, Journal, Record, Store};
@@ -84,8 +83,6 @@ pub struct Salvaged {
     pub gone: Vec<GroupId>,
     /// Whether the node will repair the cluster when it starts.
     pub is_changed: bool,
-    /// Whether that makes an upgrade final.
-    pub finalizes: bool,
     /// Whether only nodes are left that have joined later, which the cluster's config file doesn't name.
     pub has_only_newcomers: bool,
 }
@@ -168,7 +165,6 @@ async fn rewrite_groups(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvag
         groups,
         gone: gone.map(|(group, _)| *group).collect(),
         is_changed,
-        finalizes: is_changed && Rules::from(map.version) < Rules::RECOVERY,
         has_only_newcomers: left.all(|(_, member)| member.nonce != 0),
     })
 }

@@ -188,8 +188,9 @@ pub(super) fn start_tasks(
         });
     } else {
         let form = replicas.form();
-        let voting = Arc::clone(groups);
-        quorate_host::spawn(async move { join::vote(&voting).await });
+        for group in groups.all() {
+            group.may_elect();
+        }
         quorate_host::spawn(async move {
             form.await;
             // From now on, a peer with an empty data directory has lost its data.
@@ -213,7 +214,7 @@ pub(super) fn start_tasks(
     quorate_host::spawn(memory.run(router.clone()));
     start_executing(node);
     let coverage = inner.node_state.coverage.clone();
-    quorate_host::spawn(coverage.run(router.clone(), inner.links.clone(), inner.config.wants_archive()));
+    quorate_host::spawn(coverage.run(router.clone(), inner.config.wants_archive()));
     start_housekeeping(node, fatal);
     start_checks(node, replicas);
 }

@@ -10,7 +10,6 @@ use crate::node::Node;
 use crate::rpc::absences::{Absence, EntryReply, EntryRequest};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use quorate_base::{GroupId, NodeId};
-use quorate_machine::Rules;
 use quorate_raft::halting::{EntryId, Progress, Ruling, Stance, Standing, Step, rule};
 
 /// Time for a node to answer.
@@ -31,13 +30,6 @@ pub fn halted(node: &Node) -> Vec<Absence> {
 /// # Errors
 /// The text says why not, and what to do.
 pub async fn skip_entry(node: &Node, group: GroupId, index: u64) -> Result<(), String> {
-    // After a rollback, a node would apply the entry.
-    if node.agreed_rules().max(node.known_map().version.into()) < Rules::RELEASE_0_3 {
-        return Err(
-            "entries can be skipped only after the upgrade is finalized: run `quorate upgrade --finalize`"
-                .into(),
-        );
-    }
     let driver = Driver::new(node, group);
     let entry = driver.find(index).await?;
     let seen = driver.ask_all(EntryRequest::Look(entry)).await;

@@ -8,7 +8,6 @@ use crate::health::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
 use crate::node::Node;
 use quorate_base::{Mutant, mutant};
 use quorate_host::until_beat;
-use quorate_machine::Rules;
 use quorate_storage::archive::Outlook;
 
 /// As often as peers ask for it.
@@ -128,8 +127,7 @@ fn memory_status(node: &Node) -> MemoryStatus {
 /// A replica that some group lacks, or has on a node that isn't there.
 pub(crate) fn missing_replica(node: &Node) -> Option<String> {
     let (map, linked) = (node.known_map(), node.connected());
-    if node.node_state().grows_replicas && map.has_unused_second() && Rules::from(map.version) >= Rules::PAIRS
-    {
+    if node.node_state().grows_replicas && map.has_unused_second() {
         return Some("the node has yet to get its replicas".into());
     }
     let wanted = usize::from(map.wanted_replicas());

@@ -14,7 +14,7 @@ use quorate_base::{GroupId, NodeId};
 /// Time for the nodes to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last `steps` of each linked node that answers. Nodes of release 0.1.0 don't.
+/// The last `steps` of each linked node that answers.
 pub async fn traffic_of_others(node: &Node, steps: usize) -> BTreeMap<NodeId, Vec<TrafficPoint>> {
     let (ask, limit) = (&PeerRequest::Traffic(steps), Instant::now() + TIMEOUT);
     let answers = node.connected().into_iter().map(|id| async move {

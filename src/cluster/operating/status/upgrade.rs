@@ -141,7 +141,8 @@ pub async fn finalize_upgrade(node: &Node) -> Result<Upgrade, String> {
     Ok(now)
 }
 
-async fn agree_on(node: &Node, rules: Rules) -> Result<(), String> {
+/// Raises the rules in the cluster map. They never fall, so this may be repeated.
+pub(crate) async fn agree_on(node: &Node, rules: Rules) -> Result<(), String> {
     let change = Body::Map(Box::new(MapChange::Version(rules.into())));
     let ask = PeerRequest::Propose(Request::anonymous(change));
     let limit = Instant::now() + node.request_timeout();

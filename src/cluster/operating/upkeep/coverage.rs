@@ -9,10 +9,8 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::outage::names;
-use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
-use quorate_raft::Links;
 
 const EVERY: Duration = Duration::from_secs(1);
 /// How long a node's word counts. It repeats it every second.
@@ -63,23 +61,11 @@ impl Coverage {
     }
 
     /// Logs changes until the runtime ends.
-    pub(crate) async fn run(self, router: Router, links: Links, is_wanted: bool) {
-        let request = PeerRequest::Archiving {
-            node: router.me(),
-            groups: Vec::new(),
-        };
-        // Nodes of the release before don't tell what they archive.
-        let is_older = |node: &NodeId| {
-            links
-                .version(*node)
-                .is_some_and(|version| version < request.since())
-        };
+    pub(crate) async fn run(self, router: Router, is_wanted: bool) {
         let mut logged = Vec::new();
         loop {
             sleep(EVERY).await;
-            let groups = router.all_groups().into_iter();
-            let groups = groups.filter(|group| !router.map().replicas(*group).iter().any(is_older));
-            self.look(groups.collect(), is_wanted);
+            self.look(router.all_groups().into_iter().collect(), is_wanted);
             let now = self.unarchived();
             if now.is_empty() && !logged.is_empty() {
                 tracing::info!("all groups are archived again");

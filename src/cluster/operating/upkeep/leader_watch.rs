@@ -27,11 +27,11 @@ use crate::rpc::agreed::{Agreed, HOME};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::{self, KnownUsers};
 use crate::rpc::messages::{PeerReply, PeerRequest};
-use crate::rpc::payloads::{FullPulse, LogEnd, Pulse};
+use crate::rpc::payloads::{LogEnd, Pulse};
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
-use quorate_machine::{Coordinator, Machine, Read, Rules};
+use quorate_machine::{Coordinator, Machine, Read};
 use quorate_raft::{ClockVerdict, Clocks, Group};
 
 /// How often the other nodes are asked.
@@ -127,41 +127,6 @@ impl LeaderWatch {
         if fast.is_empty() { slow } else { fast }
     }
 
-    /// This node's answer to [`PeerRequest::PulseWithReport`].
-    pub(crate) fn full_pulse(&self, asker: NodeId) -> FullPulse {
-        let (report, contact_ms) = self.health().own_report();
-        FullPulse {
-            pulse: self.pulse(),
-            load: self.own_load(),
-            lag_us: self.health().lag().as_micros() as u64,
-            has_slow_disk: self.health().delays.slowness(&[]).sync_ms.is_some(),
-            vitals: self.health().vitals(asker),
-            report,
-            contact_ms,
-        }
-    }
-
-    /// This node's answer to [`PeerRequest::PulseWithVitals`], or without an asker to [`PeerRequest::PulseWithLoad`].
-    pub(crate) fn pulse_for(&self, asker: Option<NodeId>) -> PeerReply {
-        let FullPulse {
-            pulse,
-            load,
-            has_slow_disk,
-            vitals,
-            ..
-        } = self.full_pulse(asker.unwrap_or(self.inner.me));
-        match asker {
-            Some(_) => {
-                PeerReply::PulseWithVitals(pulse, load, has_slow_disk, Box::new(vitals.for_older_peer()))
-            }
-            None => PeerReply::PulseWithLoad {
-                pulse,
-                load,
-                has_slow_disk,
-            },
-        }
-    }
-
     /// The rules that the cluster agrees on.
     #[must_use]
     pub(crate) fn agreed(&self) -> &Agreed {
@@ -170,7 +135,9 @@ impl LeaderWatch {
 
     /// This node's answer to [`PeerRequest::Pulse`].
     #[must_use]
-    pub(crate) fn pulse(&self) -> Pulse {
+    pub(crate) fn pulse(&self, asker: NodeId) -> Pulse {
+        let (health, vitals) = (self.health(), self.health().vitals(asker));
+        let (report, contact_ms) = health.own_report();
         let confirmed = self.inner.confirmed.lock();
         let mine = confirmed
             .iter()
@@ -185,6 +152,12 @@ impl LeaderWatch {
             agreed: self.inner.agreed.get(),
             users: self.inner.users.version(),
             users_ms,
+            load: self.own_load(),
+            lag_us: health.lag().as_micros() as u64,
+            has_slow_disk: health.delays.slowness(&[]).sync_ms.is_some(),
+            vitals,
+            report,
+            contact_ms,
         }
     }
 
@@ -333,14 +306,8 @@ impl LeaderWatch {
 
     /// Goes on relying on the users if a quorum of some shard did so after `begun`. `relying`: such peers, with their users' versions.
     fn rely_on_shards(&self, relying: BTreeMap<NodeId, u64>, begun: Instant) {
-        let Inner {
-            me,
-            users,
-            map,
-            agreed,
-            ..
-        } = &*self.inner;
-        if !users.are_reliable() || map.is_old() || agreed.get() < Rules::USERS_AT_SHARDS {
+        let Inner { me, users, map, .. } = &*self.inner;
+        if !users.are_reliable() || map.is_old() {
             return;
         }
         let newest = relying.values().copied().max().unwrap_or(0);
@@ -362,39 +329,27 @@ impl LeaderWatch {
     /// Returns the peer with the version of its users, if it relies on them.
     async fn ask_peer(&self, peer: NodeId, router: &Router) -> Option<(NodeId, u64)> {
         let begun = Instant::now();
-        let mut newer = [
-            PeerRequest::PulseWithReport(self.inner.me),
-            PeerRequest::PulseWithVitals(self.inner.me),
-            PeerRequest::PulseWithLoad,
-        ]
-        .into_iter();
-        let ask = newer
-            .find(|ask| router.understands(peer, ask))
-            .unwrap_or(PeerRequest::Pulse);
+        let ask = PeerRequest::Pulse(self.inner.me);
         // Any group will do, because the request is for the node.
         let answer = timeout(ANSWER, router.try_node(peer, GroupId::Coordinator(0), &ask)).await;
         if self.health().is_doubtful(begun.elapsed(), &router.linked()) {
             router.doubt_link(peer);
         }
-        let Some((pulse, load, heard)) = answer.ok().and_then(Result::ok).and_then(unpack) else {
+        let Ok(Ok(PeerReply::Pulse(pulse))) = answer else {
             // The peer did not answer in time, or is still starting.
             self.health().hear(peer, begun.elapsed(), None);
             return None;
         };
-        let (is_busy, lag) = (
-            load.max(self.own_load()) >= Some(CALM),
-            heard.lag.max(self.health().lag()),
-        );
-        self.health().hear(
-            peer,
-            begun.elapsed(),
-            Some(Heard {
-                is_busy,
-                lag,
-                ..heard
-            }),
-        );
-        if let Some(percent) = load {
+        let heard = Heard {
+            has_slow_disk: pulse.has_slow_disk,
+            is_busy: pulse.load.max(self.own_load()) >= Some(CALM),
+            lag: Duration::from_micros(pulse.lag_us).max(self.health().lag()),
+            vitals: pulse.vitals,
+            report: pulse.report,
+            contact_ms: pulse.contact_ms,
+        };
+        self.health().hear(peer, begun.elapsed(), Some(heard));
+        if let Some(percent) = pulse.load {
             self.inner.loads.note(peer, percent, Instant::now());
         }
         self.inner.clocks.hear(peer, pulse.clock, begun.elapsed());
@@ -415,36 +370,6 @@ impl LeaderWatch {
         }
         (pulse.users_ms > 0).then_some((peer, pulse.users))
     }
-}
-
-/// The parts of an answer to a pulse, in whichever form the peer's release gives it.
-fn unpack(reply: PeerReply) -> Option<(Pulse, Option<u8>, Heard)> {
-    let heard = |has_slow_disk, vitals| Heard {
-        has_slow_disk,
-        vitals,
-        ..Heard::default()
-    };
-    Some(match reply {
-        PeerReply::PulseWithReport(full) => {
-            let heard = Heard {
-                report: Some(full.report),
-                contact_ms: full.contact_ms,
-                lag: Duration::from_micros(full.lag_us),
-                ..heard(full.has_slow_disk, Some(Box::new(full.vitals)))
-            };
-            (full.pulse, full.load, heard)
-        }
-        PeerReply::PulseWithVitals(pulse, load, has_slow_disk, vitals) => {
-            (pulse, load, heard(has_slow_disk, Some(vitals)))
-        }
-        PeerReply::PulseWithLoad {
-            pulse,
-            load,
-            has_slow_disk,
-        } => (pulse, load, heard(has_slow_disk, None)),
-        PeerReply::Pulse(pulse) => (pulse, None, Heard::default()),
-        _ => return None,
-    })
 }
 
 /// The message about a clock that is `by` milliseconds ahead of the other nodes' clocks, or behind if negative.

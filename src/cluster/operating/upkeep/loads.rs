@@ -54,7 +54,7 @@ impl Loads {
         all.insert(node, report);
     }
 
-    /// `None`: the node has not told its load lately. Release 0.1.0 never does.
+    /// `None`: the node has not told its load lately.
     pub(crate) fn of(&self, node: NodeId, now: Instant) -> Option<Load> {
         let all = self.0.lock();
         let report = all.get(&node).filter(|report| now < report.at + KNOWN_FOR)?;

@@ -13,7 +13,7 @@ pub(crate) fn usable(router: &Router, health: &Health) -> Usable {
     Usable::of(&facts(router, health))
 }
 
-/// The peers' last reports, with what this node has heard sooner in other ways. Those also work with nodes of 0.3.0, which send no reports.
+/// The peers' last reports, with what this node has heard sooner in other ways.
 pub(crate) fn facts(router: &Router, health: &Health) -> NodeFacts {
     let (map, linked, electable) = (router.map().get(), router.linked(), router.electable());
     let mut members = BTreeMap::new();
@@ -33,7 +33,10 @@ pub(crate) fn facts(router: &Router, health: &Health) -> NodeFacts {
             },
         );
     }
-    for Missing { node, address, why } in router.missing() {
+    for Missing {
+        node, address, why, ..
+    } in router.missing()
+    {
         if let Some(Member {
             contact: Contact::Silent(text),
             ..

@@ -19,7 +19,7 @@ use crate::serving::memory::Memory;
 use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
 use quorate_host::until_beat;
 use quorate_machine::map::{ClusterMap, MapChange};
-use quorate_machine::{Body, Coordinator, Machine, Request, Rules};
+use quorate_machine::{Body, Coordinator, Machine, Request};
 use quorate_raft::Group;
 use quorate_ring::planner::{Seen, Sizes, next_changes};
 use quorate_ring::slots::next_slots;
@@ -119,9 +119,7 @@ impl Planning {
 
     fn changes(&self, map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
         if self.grows_replicas && map.has_unused_second() && !mutant::is(Mutant::SecondNodeTakesHalf) {
-            // Until the upgrade is final, it gets nothing.
-            let is_allowed = Rules::from(map.version) >= Rules::PAIRS;
-            return is_allowed.then_some(MapChange::Replicas(2)).into_iter().collect();
+            return vec![MapChange::Replicas(2)];
         }
         [next_changes(map, seen), next_slots(map, seen)].concat()
     }

@@ -12,13 +12,12 @@ use super::batches::forward::home_timeout;
 use super::context::Context;
 use super::time_limit::{Span, TimeLimit};
 use crate::rpc::known_users::KnownUsers;
-use crate::rpc::sent::Sent;
 use crate::rpc::visits::{Visit, Visited};
 use crate::serving::jobs::Scheduled;
 use crate::serving::scripts::Scripts;
 use quorate_base::fail_point;
+use quorate_machine::Command;
 use quorate_machine::commands::Guard;
-use quorate_machine::{Command, Rules};
 use quorate_txn::{Execution, Forwarded, Job, Outcome};
 
 /// The request that a home runs, still without its commands.
@@ -59,11 +58,7 @@ impl Guests {
         if matches!(forwarded, Forwarded::Ended(Outcome::Replies(_))) {
             fail_point!("home-committed", |_| std::process::abort());
         }
-        let mut sent = context.sent.shared().to_vec();
-        if planner.agreed_rules() < Rules::TURNS {
-            sent.retain(|one| !matches!(one, Sent::Waited(..)));
-        }
-        Visited::Ended(forwarded, sent)
+        Visited::Ended(forwarded, context.sent.shared().to_vec())
     }
 
     /// Makes a job of a visit, with the texts of its scripts and the rights of its user.

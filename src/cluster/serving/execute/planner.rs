@@ -53,12 +53,6 @@ impl Planner {
         self.agreed.get()
     }
 
-    /// Whether shards tell which reads of a pipeline are unchanged. They do once an upgrade is final.
-    #[must_use]
-    pub fn reads_pipelines(&self) -> bool {
-        self.agreed_rules() >= Rules::WHOLE_REPLIES
-    }
-
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         Duration::from_millis(self.config.timeouts.request_ms)
@@ -182,19 +176,14 @@ impl Planner {
     }
 
     /// Lets each shard refuse its part of a transaction if the replies to it have more than so many bytes.
-    pub(crate) fn limit_replies(&self, work: &mut BTreeMap<u16, Work>, most: u64) {
-        if self.agreed_rules() >= Rules::WHOLE_REPLIES {
-            for work in work.values_mut() {
-                work.terms.options.add(RequestOption::RepliesWithin(most));
-            }
+    pub(crate) fn limit_replies(work: &mut BTreeMap<u16, Work>, most: u64) {
+        for work in work.values_mut() {
+            work.terms.options.add(RequestOption::RepliesWithin(most));
         }
     }
 
     /// Lets each shard refuse its part of a transaction in favour of blocked clients. `peaks` are those of [`quorate_machine::Peaks`].
     pub(crate) fn offer_to_yield(&self, work: &mut BTreeMap<u16, Work>, peaks: BTreeMap<Bytes, usize>) {
-        if self.agreed_rules() < Rules::YIELDS {
-            return;
-        }
         for work in work.values_mut() {
             work.terms.options.add(RequestOption::Yield(Yield::Offered));
         }

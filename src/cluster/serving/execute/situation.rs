@@ -5,24 +5,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::planner::Planner;
-use crate::rpc::known_users::KnownUsers;
 use crate::serving::blocking::contention::Contention;
-use crate::settings::Settings;
-use quorate_machine::{Command, RequestOption, Rules, Terms};
+use quorate_machine::{Command, RequestOption, Terms};
 use quorate_txn::{Execution, Optimistic, Plan, Situation};
 
 pub(crate) struct LiveSituation {
-    pub settings: Settings,
-    pub users: KnownUsers,
     pub contention: Arc<Contention>,
     pub planner: Arc<Planner>,
 }
 
 impl Situation for LiveSituation {
-    fn rules(&self) -> Rules {
-        self.planner.agreed_rules()
-    }
-
     fn are_led(&self, keys: &[&Bytes]) -> bool {
         let ring = self.planner.ring();
         // Usually all shards have leaders, which is quicker to find out than the shards of many keys.
@@ -41,7 +33,7 @@ impl Situation for LiveSituation {
 
     fn plan(&self, request: &Execution) -> Option<Plan> {
         // The record of a plan has another form than that of a computed job, and slots may move between two copies.
-        let is_numbered_exec = || request.exec && request.id.is_some() && self.rules() >= Rules::SEGMENTS;
+        let is_numbered_exec = || request.exec && request.id.is_some();
         if (request.is_step || is_numbered_exec()) && !Plan::survives_moves(&request.commands) {
             return None;
         }
@@ -52,8 +44,8 @@ impl Situation for LiveSituation {
         if let Some(shards) = &request.shards {
             plan.keep_to(shards);
         }
-        if request.id.is_some() && !request.only_reads() && self.rules() >= Rules::RELEASE_0_3 {
-            plan.add_layout(&request.commands, self.rules(), |key| {
+        if request.id.is_some() && !request.only_reads() {
+            plan.add_layout(&request.commands, self.planner.agreed_rules(), |key| {
                 self.planner.ring().shard_of(key)
             });
         }
@@ -62,13 +54,5 @@ impl Situation for LiveSituation {
 
     fn shard_of(&self, command: &Command) -> Option<u16> {
         self.planner.shard_of(command, &self.planner.ring())
-    }
-
-    fn has_events(&self) -> bool {
-        self.settings.selected_events().is_some()
-    }
-
-    fn has_feeds(&self) -> bool {
-        self.users.has_feeds()
     }
 }

@@ -29,7 +29,7 @@ use quorate_base::limits::TURN_WAIT_MS;
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_machine::commands::Touches;
 use quorate_machine::key_table::key_hash;
-use quorate_machine::{Command, Condition, Rules};
+use quorate_machine::{Command, Condition};
 use quorate_txn::Job;
 
 /// A loss on more keys makes none of them disputed.
@@ -118,9 +118,7 @@ impl KeyTurns {
     }
 
     fn are_on(&self) -> bool {
-        !self.limit().is_zero()
-            && self.planner.agreed_rules() >= Rules::TURNS
-            && !mutant::is(Mutant::NobodyTakesTurns)
+        !self.limit().is_zero() && !mutant::is(Mutant::NobodyTakesTurns)
     }
 
     /// Whether any key is disputed.

@@ -127,21 +127,16 @@ impl Evictor {
         }
     }
 
-    /// The bytes to free now, and on which node. A node of release 0.1.0 evicts only from the shards that it leads, so the others evict for it.
-    fn need(&self) -> Option<(NodeId, u64)> {
-        let (inner, map) = (&self.memory.inner, self.memory.inner.map.get());
+    /// The bytes to free now.
+    fn need(&self) -> Option<u64> {
+        let inner = &self.memory.inner;
         let wanted = inner.waits.lock().wanted();
-        let older = map.nodes.keys().filter(|node| !is_current(&self.router, **node));
-        let older =
-            older.filter_map(|node| Some((*node, inner.fullnesses.tightest_other([node].into_iter())?)));
-        let own = inner.fullnesses.own().map(|mut mine| {
+        inner.fullnesses.own().find_map(|mut mine| {
             if mine.by_machine {
                 mine.used += self.memory.kept_free();
             }
-            (inner.me, mine)
-        });
-        let mut all = own.chain(older);
-        all.find_map(|(node, fullness)| Some((node, self.need_of(fullness, wanted)?)))
+            self.need_of(mine, wanted)
+        })
     }
 
     fn need_of(&self, mine: Fullness, wanted: u64) -> Option<u64> {
@@ -158,7 +153,7 @@ impl Evictor {
     }
 
     /// Evicts up to about `need` bytes. Returns whether any key was evicted.
-    async fn round(&mut self, (node, need): (NodeId, u64)) -> bool {
+    async fn round(&mut self, need: u64) -> bool {
         let (inner, now) = (std::sync::Arc::clone(&self.memory.inner), Instant::now());
         let Some(_acting) = inner.fullnesses.act() else {
             return false;
@@ -173,8 +168,7 @@ impl Evictor {
         self.silent.retain(|_, until| *until > now);
         self.walks
             .retain(|id, _| groups.iter().any(|group| group.id() == *id));
-        let is_there = |id| node == inner.me || inner.map.replicas(id).contains(&node);
-        groups.retain(|group| !self.stuck.contains_key(&group.id()) && is_there(group.id()));
+        groups.retain(|group| !self.stuck.contains_key(&group.id()));
         let eviction = inner.settings.eviction();
         let (policy, seed) = (eviction.policy(), random_u64());
         let (mut sample, most) = self.sample(&groups, need, &eviction, seed);
@@ -278,15 +272,7 @@ impl Evictor {
             let mut nodes = inner.map.replicas(group);
             nodes.retain(|node| *node != inner.me && !silent.contains_key(node));
             let keys: Vec<Bytes> = all.iter().map(|one| one.candidate.key.clone()).collect();
-            let requests = nodes.iter().map(|&node| {
-                let request = if is_current(router, node) {
-                    MemoryRequest::Uses
-                } else {
-                    MemoryRequest::Accesses
-                };
-                (node, request(keys.clone()))
-            });
-            let replies = uses::ask(router, group, requests, ASK_TIMEOUT).await;
+            let replies = uses::ask(router, group, &nodes, MemoryRequest::Uses(keys), ASK_TIMEOUT).await;
             for (at, one) in all.iter_mut().enumerate() {
                 let known = replies.values().filter_map(|uses| uses.get(at));
                 one.candidate.used = known.fold(one.candidate.used, |all, more| all.merge(*more));
@@ -299,11 +285,6 @@ impl Evictor {
         self.silent
             .extend(silent.map(|node| (node, Instant::now() + LEFT_OUT_FOR)));
     }
-}
-
-/// Whether another node is linked, and evicts as this one does.
-fn is_current(router: &Router, node: NodeId) -> bool {
-    router.understands(node, &PeerRequest::Memory(MemoryRequest::Uses(Vec::new())))
 }
 
 /// Has a shard's leader log an eviction, and waits until the replica here has applied it. Returns whether that has happened in time.

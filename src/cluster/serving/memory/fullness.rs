@@ -176,9 +176,7 @@ impl Fullnesses {
         Arc::clone(&self.acting).try_read_owned().ok()
     }
 
-    async fn tell(mut reports: Vec<Fullness>, nodes: &[NodeId], me: NodeId, router: &Router) {
-        // A node of 0.2.0 keeps only the last one.
-        reports.sort_by_key(Fullness::share);
+    async fn tell(reports: Vec<Fullness>, nodes: &[NodeId], me: NodeId, router: &Router) {
         let request = |report| PeerRequest::Memory(MemoryRequest::Full(me, report));
         let requests: Vec<_> = reports.into_iter().map(request).collect();
         let until = Instant::now() + HEARD_LASTS;

@@ -16,7 +16,7 @@ use crate::rpc::payloads::MemoryRequest;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
-use quorate_machine::{Body, Counted, Machine, Request, Rules, Use};
+use quorate_machine::{Body, Counted, Machine, Request, Use};
 use quorate_raft::Group;
 
 /// Longest wait for other replicas' answers to `OBJECT IDLETIME` and `OBJECT FREQ`.
@@ -57,9 +57,9 @@ impl Memory {
         me: NodeId,
     ) -> (u32, u8) {
         let (keys, replicas) = (vec![key.clone()], self.inner.map.replicas(group));
-        let others = replicas.iter().copied().filter(|node| *node != me);
-        let asked = others.map(|node| (node, MemoryRequest::Accesses(keys.clone())));
-        let mut replies = ask(router, group, asked, CLIENTS_TIMEOUT).await;
+        let others: Vec<NodeId> = replicas.iter().copied().filter(|node| *node != me).collect();
+        let request = MemoryRequest::Accesses(keys.clone());
+        let mut replies = ask(router, group, &others, request, CLIENTS_TIMEOUT).await;
         replies.insert(me, self.uses_here(router.group(group).as_ref(), &keys, true));
         let all = replicas.into_iter().map(|node| {
             let reply = replies.get(&node).and_then(|uses| uses.first());
@@ -78,8 +78,7 @@ impl Memory {
             let groups = router.groups().into_iter();
             let reports = groups.filter_map(|group| {
                 let reads = group.tend(|shard| shard.access().take_unreported())?;
-                let is_due = !reads.is_empty() && group.peek(Machine::rules) >= Rules::SHARED_USES;
-                is_due.then(|| {
+                (!reads.is_empty()).then(|| {
                     (
                         group.id(),
                         PeerRequest::Propose(Request::anonymous(Body::Used(reads))),
@@ -101,15 +100,13 @@ impl Memory {
 pub(super) async fn ask(
     router: &Router,
     group: GroupId,
-    requests: impl Iterator<Item = (NodeId, MemoryRequest)>,
+    nodes: &[NodeId],
+    request: MemoryRequest,
     timeout: Duration,
 ) -> BTreeMap<NodeId, Vec<Use>> {
-    let limit = Instant::now() + timeout;
-    let asked = requests.map(|(node, request)| async move {
-        let PeerReply::Accesses(all) = router
-            .ask_member(node, group, &PeerRequest::Memory(request), limit)
-            .await?
-        else {
+    let (request, limit) = (&PeerRequest::Memory(request), Instant::now() + timeout);
+    let asked = nodes.iter().map(|&node| async move {
+        let PeerReply::Accesses(all) = router.ask_member(node, group, request, limit).await? else {
             return None;
         };
         Some((

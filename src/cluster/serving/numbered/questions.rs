@@ -117,15 +117,6 @@ impl Questions {
     async fn candidates(&self, id: RequestId, asker: &Asker) -> (Vec<Candidate>, Option<Error>) {
         let (groups, deadline) = (self.lookup.executors(id), Instant::now() + LOOK);
         let gateway = gateway_of(id.session).filter(|(node, _)| self.lookup.planner.has_had(*node));
-        let have_owners = match gateway {
-            // Such an id is the same under all rules, and needs no group but its own.
-            Some(_) => Ok(self.sessions.can_end()),
-            None => self.sessions.have_owners(deadline).await,
-        };
-        if !matches!(have_owners, Ok(true)) {
-            let may_settle = have_owners.is_ok();
-            return (vec![Candidate { id, may_settle }], have_owners.err());
-        }
         let (mut all, mut silence) = (SessionReport::default(), None);
         for report in self.sessions.reports(id, groups, deadline).await {
             match report {

@@ -4,11 +4,9 @@
 //! **Why the gateway refuses, and not the log.** A refusal in the log would have to be recorded, or a late copy of the request could run
 //! after all; and that record is what there is no room for. The gateway refuses before it has sent anything.
 //!
-//! **Upgrades.** Under earlier rules sessions have no owners, and the first step of a resumable connection may write. A request that was
-//! recorded that way must be found if it is repeated just after the upgrade has become final. So for [`INHERITED_MS`] a gateway asks all
-//! groups whether they know a number, and treats it as before if one does. The opposite order needs care too: nodes hear of
-//! the new rules at different times, and one that hasn't yet must find a request that another has recorded with its owner. So it asks the
-//! first coordinator before it relies on the earlier rules ([`ClientSessions::have_owners`]).
+//! **Upgrades.** Before rules 6, sessions have no owners, and the first step of a resumable connection may write. A cluster that 0.4.0 has
+//! never finalized records requests that way until its first node of this release starts, and such a request must be found if it is
+//! repeated just afterwards. So for [`INHERITED_MS`] a gateway asks all groups whether they know a number, and treats it as before if one does.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -29,7 +27,7 @@ use crate::serving::memory::Memory;
 use quorate_base::bounds::SESSIONS_BYTES_MAX;
 use quorate_base::{Error, GroupId, Millis, Mutant, RequestId, Result, SessionId, mutant};
 use quorate_machine::{
-    Body, Machine, Read, Request, Rules, Seen, SessionEnd, SessionFigures, SessionOwner, SessionReport,
+    Body, Machine, Read, Request, Seen, SessionEnd, SessionFigures, SessionOwner, SessionReport,
 };
 use quorate_raft::{Group, Groups};
 
@@ -114,24 +112,6 @@ impl ClientSessions {
         }
     }
 
-    /// Whether sessions end. They do once this node has heard that an upgrade is final.
-    #[must_use]
-    pub fn can_end(&self) -> bool {
-        self.planner.agreed_rules() >= Rules::LASTING_SESSIONS
-    }
-
-    /// Whether any node may have given sessions their owners by now.
-    ///
-    /// # Errors
-    /// The upgrade isn't known to be final, and the first coordinator doesn't answer.
-    pub(super) async fn have_owners(&self, deadline: Instant) -> Result<bool> {
-        if self.can_end() || mutant::is(Mutant::UpgradeNotConfirmed) {
-            return Ok(self.can_end());
-        }
-        Box::pin(self.router.confirm_map(deadline)).await?;
-        Ok(Rules::from(self.router.map().get().version) >= Rules::LASTING_SESSIONS)
-    }
-
     /// The live sessions of the replicas here, and their memory.
     #[must_use]
     pub fn figures(&self) -> SessionFigures {
@@ -163,13 +143,7 @@ impl ClientSessions {
     /// The session is new and there is no room for it, or a group doesn't answer around the end of an upgrade. This copy has no effect then.
     pub async fn admit(&self, named: RequestId, owner: SessionOwner) -> Result<RequestId> {
         let session = owner.session(named.session);
-        let follows_earlier_rules = if session == named.session {
-            !self.can_end()
-        } else {
-            let deadline = Instant::now() + self.planner.request_timeout();
-            !self.have_owners(deadline).await? || self.is_inherited(named).await?
-        };
-        if follows_earlier_rules {
+        if session != named.session && self.is_inherited(named).await? {
             return Ok(named);
         }
         let is_known = |group: &Group| group.peek(|machine| machine.has_session(session));
@@ -209,9 +183,8 @@ impl ClientSessions {
     /// A group doesn't answer.
     pub async fn is_inherited(&self, id: RequestId) -> Result<bool> {
         let is_fresh = |group: &Group| {
-            let (rules, figures) = group.peek(|machine| (machine.rules(), machine.session_figures()));
-            rules < Rules::LASTING_SESSIONS
-                || figures.upgraded.is_some_and(|at| group.now() < at + INHERITED_MS)
+            let (now, since) = (group.now(), group.peek(Machine::sessions_upgraded_at));
+            since.is_some_and(|at| now < at.saturating_add(INHERITED_MS))
         };
         if self
             .upgrade
@@ -260,9 +233,6 @@ impl ClientSessions {
     /// request of it.
     pub fn end(&self, session: OpenSession, below: u64, has_all_writes: bool) {
         let OpenSession { used, unanswered } = session;
-        if !self.can_end() {
-            return;
-        }
         // Then all copies were sent by this node. If each write that it has sent meanwhile was answered, none of them is still on its way.
         // That counts other sessions' writes too, because a batch has those of many.
         let is_answered =

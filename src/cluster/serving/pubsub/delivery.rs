@@ -13,7 +13,7 @@ use crate::rpc::payloads::{Kind, PubSubReply, PubSubRequest, Source};
 use crate::rpc::router::Router;
 use quorate_base::bounds::DELIVERED_COMMITS_MAX;
 use quorate_base::{AttemptId, GroupId, Mutant, NodeId, gateway_of, mutant};
-use quorate_machine::{ChannelMessage, Rules};
+use quorate_machine::ChannelMessage;
 use quorate_txn::coordinator_among;
 
 /// How long the log index of a shard's last messages counts. After that, the shard may be a new one with the same number.
@@ -111,11 +111,6 @@ impl State {
     }
 }
 
-/// Whether all nodes know the requests that came with [`Rules::ORDERED_MESSAGES`].
-pub(super) fn is_upgraded(router: &Router) -> bool {
-    Rules::from(router.map().get().version) >= Rules::ORDERED_MESSAGES
-}
-
 /// All other nodes, and whether each is linked.
 pub(super) fn others(router: &Router) -> BTreeMap<NodeId, bool> {
     let mut all: BTreeMap<NodeId, bool> = router
@@ -151,26 +146,6 @@ pub(super) async fn count(node: NodeId, request: PubSubRequest, router: &Router)
         PubSubReply::Received(count) => Some(count),
         PubSubReply::Listening(_) => None,
     }
-}
-
-/// The requests that deliver these messages to a node of release 0.1.0.
-fn as_before_upgrade(messages: &[ChannelMessage]) -> Vec<PubSubRequest> {
-    let request = |run: &[ChannelMessage]| match run {
-        [one] => PubSubRequest::Publish {
-            kind: kind_of(one),
-            channel: one.channel.clone(),
-            message: one.text.clone(),
-        },
-        _ => PubSubRequest::PublishAll(
-            run.iter()
-                .map(|it| (it.channel.clone(), it.text.clone()))
-                .collect(),
-        ),
-    };
-    messages
-        .chunk_by(|a, b| !a.is_sharded && !b.is_sharded)
-        .map(request)
-        .collect()
 }
 
 impl PubSub {
@@ -213,20 +188,11 @@ impl PubSub {
         source: Source,
         router: &Router,
     ) -> u64 {
-        let requests = if is_upgraded(router) {
-            vec![PubSubRequest::Deliver(source, messages.clone())]
-        } else {
-            as_before_upgrade(&messages)
-        };
-        let mut reached = 0;
-        for request in requests {
-            let Some(more) = count(node, request, router).await else {
-                self.inner.lock().note_undelivered(node, &messages);
-                break;
-            };
-            reached += more;
+        let reached = count(node, PubSubRequest::Deliver(source, messages.clone()), router).await;
+        if reached.is_none() {
+            self.inner.lock().note_undelivered(node, &messages);
         }
-        reached
+        reached.unwrap_or(0)
     }
 
     /// How many subscribers a message would reach on this node and those whose subscriptions it knows, and the linked nodes that remain.

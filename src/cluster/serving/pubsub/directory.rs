@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::timeout;
 
-use super::delivery::{count, is_upgraded, others};
+use super::delivery::{count, others};
 use super::{Name, PubSub, State, TIMEOUT, kind_of, matching};
 use crate::rpc::payloads::{Announcement, PubSubRequest};
 use crate::rpc::router::Router;
@@ -192,7 +192,7 @@ impl Drop for Unconfirmed<'_> {
 impl PubSub {
     /// Returns when the linked nodes know this node's subscriptions, or have not answered in time.
     pub(crate) async fn announce(&self, router: &Router) {
-        if is_upgraded(router) && !mutant::is(Mutant::SubscriptionUnannounced) {
+        if !mutant::is(Mutant::SubscriptionUnannounced) {
             self.announce_to_all(router).await;
         }
     }
@@ -243,8 +243,6 @@ pub(crate) async fn run(pubsub: PubSub, router: Router) {
                 state.reset(node);
             }
         }
-        if is_upgraded(&router) {
-            pubsub.announce_to_all(&router).await;
-        }
+        pubsub.announce_to_all(&router).await;
     }
 }

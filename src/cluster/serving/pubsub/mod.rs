@@ -349,17 +349,7 @@ impl PubSub {
     pub fn answer(&self, request: PubSubRequest) -> PubSubReply {
         let mut state = self.inner.lock();
         match request {
-            PubSubRequest::Publish {
-                kind,
-                channel,
-                message,
-            } => PubSubReply::Received(state.publish(kind, &channel, &message)),
-            PubSubRequest::PublishAll(messages) => {
-                let sent = messages
-                    .iter()
-                    .map(|(channel, message)| state.publish(Kind::Channel, channel, message));
-                PubSubReply::Received(sent.sum())
-            }
+            PubSubRequest::Unused0 | PubSubRequest::Unused1 => PubSubReply::Received(0),
             PubSubRequest::Subscribers(channel) => {
                 PubSubReply::Received(state.subscribers(Kind::Channel, &channel).len() as u64)
             }

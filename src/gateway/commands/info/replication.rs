@@ -132,7 +132,7 @@ pub(super) fn replication(source: &Source<'_>) -> Vec<Line> {
         None => format!("{:032x}{:08x}", node.cluster_id(), 0),
     };
     // `quorate import` sees by this whether it can follow the cluster.
-    let sends_changes = source.topology.is_none() && node.feeds().knows_feeds();
+    let sends_changes = source.topology.is_none();
     lines.extend([
         line("master_failover_state", "no-failover"),
         line("master_replid", id),

@@ -40,8 +40,7 @@ fn kills(request: &[Bytes]) -> bool {
     is(request, "client") && request.len() > 1 && is(&request[1..], "kill")
 }
 
-/// The next step after `BEGIN`. Nothing but `COMMIT` has an effect there. Nodes of earlier releases never see this state, since `BEGIN`
-/// needs a final upgrade.
+/// The next step after `BEGIN`. Nothing but `COMMIT` has an effect there.
 fn after_begin(requests: &[Vec<Bytes>]) -> (Kind, usize) {
     let needs_step = |request: &&Vec<Bytes>| {
         kills(request)

@@ -37,9 +37,6 @@ impl Session {
                 "ERR HELLO RESUMABLE must be the first command of a connection, at the ordinary client port of a node",
             );
         }
-        if !self.node.knows_segments() {
-            return Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL));
-        }
         if !status::readiness(&self.node).can_serve {
             return Reply::err(format!("CLUSTERDOWN {}", status::verdict(&self.node).in_words()));
         }

@@ -220,13 +220,12 @@ impl Session {
             Ending::Elsewhere(error.to_string())
         });
         if steps.id.seq == FIRST_NUMBER {
-            let is_released =
-                !sessions.can_end() || sessions.is_inherited(steps.id).await.map_err(elsewhere)?;
-            if !is_released && !mutant::is(Mutant::FirstStepWrites) {
+            let is_inherited = sessions.is_inherited(steps.id).await.map_err(elsewhere)?;
+            if !is_inherited && !mutant::is(Mutant::FirstStepWrites) {
                 // An earlier connection may have left a copy at a node that hangs. It does nothing either, whenever it is read.
                 return Err(Ending::Done(0));
             }
-            steps.has_all_writes = !is_released;
+            steps.has_all_writes = !is_inherited;
         }
         let admitted = sessions.admit(steps.id, self.state.login.session_owner()).await;
         steps.recorded_id = match admitted {

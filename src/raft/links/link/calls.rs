@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::Links;
 use super::connection::{Caller, Pending};
 use crate::links::network::append_bytes;
-use crate::links::wire::{Call, Frame, LinkError, Return};
+use crate::links::wire::{Call, Frame, LinkError, Return, WIRE_VERSION_OLDEST};
 use quorate_base::bounds::LINK_QUEUE_MAX;
 use quorate_base::limits::FRAME_BYTES_MAX;
 use quorate_base::{GroupId, NodeId, codec};
@@ -22,14 +22,14 @@ impl Links {
 
     /// Sends a call at once, on the connection of its group, and returns a future for the answer.
     ///
-    /// # Errors At once if the peer isn't linked or doesn't know the call, the queue is full or the call is too large. Later if the link
+    /// # Errors At once if the peer isn't linked, the queue is full or the call is too large. Later if the link
     /// breaks or the peer refuses.
     pub(crate) fn call(
         &self,
         peer: NodeId,
         body: Call,
     ) -> Result<impl Future<Output = Result<Return, LinkError>> + Send + use<>, LinkError> {
-        self.call_since(peer, body.since(), body.group(), body)
+        self.call_since(peer, WIRE_VERSION_OLDEST, body.group(), body)
     }
 
     /// As [`Links::call`], for a call that came with the wire version `since`.

@@ -17,7 +17,6 @@ use crate::rpc::writers::Writes;
 use crate::settings::{Setting, Settings};
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Leading;
-use quorate_machine::Rules;
 use quorate_machine::map::ClusterMap;
 use quorate_raft::{Group, Groups};
 
@@ -65,8 +64,6 @@ struct View<'a> {
     /// The members, each with the reason if it should lead no group.
     unfit: BTreeMap<NodeId, Option<Unfit>>,
     zones: Vec<String>,
-    /// Whether zones and distances count.
-    measures: bool,
 }
 
 impl Steering {
@@ -90,10 +87,7 @@ impl Steering {
             self.router.map().get(),
             self.settings.value(Setting::LeaderZones).text,
         );
-        let measures = Rules::from(map.version) >= Rules::MEASURED_LEADERS;
-        let zones = zones.filter(|_| measures);
         let view = View {
-            measures,
             map: &map,
             usable: &usable,
             unfit: self.fitness(all, &map, &usable),
@@ -157,7 +151,6 @@ impl Steering {
                     .map_or(Some(Unfit::Absent), |it| *it),
                 to_quorum: round_trips
                     .collect::<Option<_>>()
-                    .filter(|_| view.measures)
                     .and_then(|all| to_quorum(voters.len(), all)),
             }
         };

@@ -18,7 +18,6 @@ use tokio::time::Instant;
 use super::reserving::Reservations;
 use super::timing::{Timing, lead_for};
 use super::turns::GroupTurns;
-use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use crate::serving::blocking::contention::Contention;
 use crate::serving::execute::computed::fetcher::{Fetcher, Fresh};
@@ -36,7 +35,6 @@ use crate::serving::execute::time_limit::TimeLimit;
 use crate::serving::execute::turns::{KeyTurns, Turn};
 use crate::serving::jobs::Scheduled;
 use crate::serving::memory::Memory;
-use crate::serving::pubsub::PubSub;
 use crate::serving::tracking::{self, Authors};
 use quorate_base::limits::TIMED_EARLY_MS;
 use quorate_base::{Error, Millis, Reply, Result, RetryReason};
@@ -62,7 +60,6 @@ fn yields(job: &Job) -> bool {
 pub(crate) struct Attempts {
     pub router: Router,
     pub memory: Memory,
-    pub pubsub: PubSub,
     pub contention: Arc<Contention>,
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
@@ -122,11 +119,8 @@ impl Attempts {
 
     /// Commits jobs that have plans. An error concerns all of them.
     async fn merge(&self, context: &Context, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
-        let mut commit = Commit::of_plans(
-            batch.iter_mut().map(|one| &mut one.job),
-            self.planner.agreed_rules(),
-        );
-        self.planner.limit_replies(&mut commit.work, VOTE_BYTES_MAX);
+        let mut commit = Commit::of_plans(batch.iter_mut().map(|one| &mut one.job));
+        Planner::limit_replies(&mut commit.work, VOTE_BYTES_MAX);
         if batch.iter().any(|one| yields(&one.job)) {
             self.planner.offer_to_yield(&mut commit.work, BTreeMap::new());
         }
@@ -192,9 +186,6 @@ impl Attempts {
         drop(turn);
         let unknown = match committed {
             Ok(recorded) => {
-                self.pubsub
-                    .deliver(results.messages, Source::Gateway, &self.router)
-                    .await;
                 if let Some(outcome) = recorded {
                     return Ok(vec![Tried::Ended(outcome)]);
                 }

@@ -27,7 +27,7 @@ use crate::serving::execute::shards::records::Records;
 use crate::serving::execute::shards::writer::Writer;
 use crate::serving::jobs::{Jobs, Scheduled};
 use quorate_base::{GroupId, NodeId, Result};
-use quorate_machine::{Command, Rules};
+use quorate_machine::Command;
 use quorate_txn::{Execution, Forwarded, Job, Next, Number, Outcome};
 
 /// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
@@ -112,9 +112,7 @@ impl Forwarder {
             self.planner.home_node(&group),
             self.planner.ring().shard_of(&group),
         );
-        let leaves = node != self.router.me()
-            && self.planner.agreed_rules() >= Rules::NUMBERED_BATCHES
-            && may_leave(&job.request);
+        let leaves = node != self.router.me() && may_leave(&job.request);
         leaves.then_some(Home { node, shard })
     }
 

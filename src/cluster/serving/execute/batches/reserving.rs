@@ -17,7 +17,7 @@ use crate::rpc::sent::Wait;
 use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use quorate_base::GroupId;
-use quorate_machine::{Condition, Rules};
+use quorate_machine::Condition;
 
 /// Time for groups to begin a reservation. That takes up to two log entries at a shard, and the transactions under way at a coordinator.
 const RESERVE: Duration = Duration::from_secs(2);
@@ -71,10 +71,8 @@ impl Reservations {
         let (mut shards, mut reserved, began) = (Wanted::new(), None, Instant::now());
         if touched.iter().any(|one| matches!(one, Condition::Whole { .. })) {
             shards.extend((0..ring.shards()).map(|shard| (GroupId::Shard(shard), None)));
-            if self.planner.agreed_rules() >= Rules::TIMED_COMMITS {
-                reserved = Some(Reserved(router.clone()));
-                ask(router, coordinators(router), lasts + RESERVE).await;
-            }
+            reserved = Some(Reserved(router.clone()));
+            ask(router, coordinators(router), lasts + RESERVE).await;
         } else {
             for key in touched.iter().filter_map(Condition::key) {
                 let keys = shards.entry(GroupId::Shard(ring.shard_of(key))).or_default();

@@ -4,11 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::serving::execute::planner::Planner;
 use crate::serving::execute::time::ClusterTime;
 use crate::serving::jobs::Scheduled;
 use quorate_base::Millis;
-use quorate_machine::Rules;
 
 /// How far ahead the time has to be for a batch whose run and commit have taken `took`, without any wait for their time.
 pub(crate) fn lead_for(took: Duration) -> Duration {
@@ -16,7 +14,6 @@ pub(crate) fn lead_for(took: Duration) -> Duration {
 }
 
 pub(crate) struct Timing {
-    pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
 }
 
@@ -31,8 +28,7 @@ impl Timing {
     ) -> Option<Duration> {
         let has_expired = next_expiry.is_some_and(|at| at <= self.time.now());
         let may_wait = batch.iter().any(|one| one.job.is_alone || one.job.conflicts > 0);
-        let lead =
-            lead.filter(|_| has_expired && may_wait && self.planner.agreed_rules() >= Rules::TIMED_COMMITS);
+        let lead = lead.filter(|_| has_expired && may_wait);
         for one in batch {
             one.lead = lead;
         }

@@ -26,9 +26,7 @@ use quorate_base::bounds::RECENT_KEYS_MAX;
 use quorate_base::{Error, Events, Micros, Millis, Result};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
-use quorate_machine::{
-    ChannelMessage, Command, Condition, Libraries, Peaks, Publication, RequestOption, Room, Rules, Terms,
-};
+use quorate_machine::{Command, Condition, Libraries, Peaks, Publication, RequestOption, Room, Rules, Terms};
 use quorate_script::{Budget, Left, Random, RunContext};
 use quorate_txn::{Changes, Scratch, Transaction, Used};
 
@@ -114,8 +112,6 @@ pub(crate) struct Results {
     pub commands: Vec<Command>,
     /// See [`Scratch::transactions`].
     pub transactions: Vec<Transaction>,
-    /// Messages and keyspace events to publish after the commit. Once an upgrade is final, they are among the commands instead.
-    pub messages: Vec<ChannelMessage>,
     /// The conditions for the commit.
     pub touched: Terms,
     /// The keys as a batch has left them. Empty for a transaction that runs alone.
@@ -277,36 +273,30 @@ impl Run {
         let (ring, time, is_outdated) = (values.ring(), values.latest_time(), values.is_outdated());
         let mut touched = Terms::from(values.into_touched());
         let mut used = Used::default();
-        if self.shared && !RECENT_KEYS_MAX.is_exceeded(touched.len()) && self.rules >= Rules::STAMPS {
+        if self.shared && !RECENT_KEYS_MAX.is_exceeded(touched.len()) {
             used = Used::new(&touched.conditions, &commands, scratch.values(), |key| {
                 ring.shard_of(key)
             });
         }
-        if !commands.is_empty() && self.rules >= Rules::SCRIPT_TIME {
+        if !commands.is_empty() {
             touched.options.extend(time.map(RequestOption::ScriptTime));
         }
-        if !needs_memory
-            && self.may_exceed_memory
-            && self.rules >= Rules::REDO
-            && commands.iter().any(Command::grows)
-        {
+        if !needs_memory && self.may_exceed_memory && commands.iter().any(Command::grows) {
             touched.options.add(RequestOption::AllowsOom);
         }
-        let mut messages = Publication::messages(published, self.events.unwrap_or(Events::from_code(0)));
-        if !messages.is_empty() && self.rules >= Rules::ORDERED_MESSAGES {
+        let messages = Publication::messages(published, self.events.unwrap_or(Events::from_code(0)));
+        if !messages.is_empty() {
             let key = touched
                 .conditions
                 .iter()
                 .find_map(Condition::key)
                 .cloned()
                 .unwrap_or_default();
-            let messages = std::mem::take(&mut messages);
             commands.push(Command::Publish { key, messages });
         }
         Results {
             commands,
             transactions,
-            messages,
             touched,
             used,
             is_outdated,

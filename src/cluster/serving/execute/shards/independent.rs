@@ -12,7 +12,6 @@ use crate::rpc::errors::unexpected;
 use crate::rpc::messages::PeerReply;
 use crate::rpc::router::Router;
 use crate::rpc::work_time::time_for_commands;
-use crate::serving::execute::planner::Planner;
 use crate::serving::execute::time_limit::TimeLimit;
 use crate::serving::memory::Memory;
 use crate::serving::pubsub::events::Missed;
@@ -33,7 +32,6 @@ pub(crate) struct Independent {
     router: Router,
     memory: Memory,
     missed: Missed,
-    planner: Arc<Planner>,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     joints: Arc<Joints>,
@@ -48,7 +46,6 @@ impl Independent {
         router: Router,
         memory: Memory,
         missed: Missed,
-        planner: Arc<Planner>,
         reader: Arc<Reader>,
         writer: Arc<Writer>,
         joints: Arc<Joints>,
@@ -59,7 +56,6 @@ impl Independent {
             router,
             memory,
             missed,
-            planner,
             reader,
             writer,
             joints,
@@ -152,7 +148,6 @@ impl Independent {
                 }
                 (replies, missed)
             }
-            Seen::Run { replies, missed, .. } => (replies, missed),
             Seen::Moved => return Err(Error::Again(RetryReason::Moved)),
             other => return Err(unexpected(&PeerReply::Seen(other))),
         };
@@ -162,20 +157,11 @@ impl Independent {
 
     fn read_of(&self, commands: Vec<Command>, since: Option<u64>) -> Read {
         let (seed, misses) = (random_u64(), self.reader.reports_misses());
-        if self.planner.reads_pipelines() {
-            return Read::Pipeline {
-                commands,
-                seed,
-                misses,
-                since,
-            };
-        }
-        Read::Run {
+        Read::Pipeline {
             commands,
-            terms: Terms::default(),
             seed,
-            versions: false,
             misses,
+            since,
         }
     }
 }

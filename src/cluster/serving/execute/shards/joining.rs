@@ -26,11 +26,10 @@ use super::options::WriteOptions;
 use super::writer::Writer;
 use crate::rpc::sent::{Sent, SentLog};
 use crate::serving::execute::context::Context;
-use crate::serving::execute::planner::Planner;
 use quorate_base::bounds::{BUNDLE_REQUESTS_MAX, UNJOINED_REQUESTS_MAX};
 use quorate_base::{Error, Mutant, Reply, Result, mutant};
 use quorate_host::Stripes;
-use quorate_machine::{Command, Mode, RequestOption, Rules, Terms, Yield};
+use quorate_machine::{Command, Mode, RequestOption, Terms, Yield};
 
 /// A joint of this size takes no further write. With one more, it still fits into a bundle.
 const BYTES_MAX: usize = 56 << 10;
@@ -38,7 +37,6 @@ const BYTES_MAX: usize = 56 << 10;
 const REST: Duration = Duration::from_secs(1);
 
 pub(crate) struct Joints {
-    planner: Arc<Planner>,
     bundles: Arc<Bundles>,
     writer: Arc<Writer>,
     /// By the shard's number.
@@ -81,9 +79,8 @@ pub(super) struct Share {
 }
 
 impl Joints {
-    pub(crate) fn new(planner: Arc<Planner>, bundles: Arc<Bundles>, writer: Arc<Writer>) -> Joints {
+    pub(crate) fn new(bundles: Arc<Bundles>, writer: Arc<Writer>) -> Joints {
         Joints {
-            planner,
             bundles,
             writer,
             lanes: Stripes::default(),
@@ -142,7 +139,6 @@ impl Joints {
     fn may_open(&self, shard: u16, lane: &Lane, now: Instant) -> bool {
         UNJOINED_REQUESTS_MAX.is_reached(self.bundles.waiting(shard))
             && lane.rests_until.is_none_or(|until| until <= now)
-            && self.planner.agreed_rules() >= Rules::JOINED_WRITES
     }
 
     async fn send_next(self: Arc<Self>, shard: u16) {

@@ -83,7 +83,7 @@ impl Plans {
         asked: &WriteOptions<'_>,
     ) -> Result<Ran> {
         let request = &job.request;
-        let mut commit = Commit::of(request, plan, self.planner.agreed_rules());
+        let mut commit = Commit::of(request, plan);
         // The leader holds back a write without conditions instead.
         let is_transaction = route != Route::Write || commit.work.values().any(|work| !work.terms.is_empty());
         if is_transaction && request.yields_after(job.conflicts) {
@@ -93,7 +93,7 @@ impl Plans {
             Work::check_size(commit.work.values())?;
             let can_run_apart = request.is_pipeline || request.is_step && request.commands.len() > 1;
             if can_run_apart && is_transaction {
-                self.planner.limit_replies(&mut commit.work, PIPELINE_VOTE_BYTES);
+                Planner::limit_replies(&mut commit.work, PIPELINE_VOTE_BYTES);
             }
         }
         match route {

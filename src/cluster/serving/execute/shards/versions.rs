@@ -9,7 +9,7 @@ use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::time_limit::TimeLimit;
 use quorate_base::{Result, RetryReason};
-use quorate_machine::{Command, Condition, RequestOption, Rules};
+use quorate_machine::{Command, Condition, RequestOption};
 use quorate_txn::{Driver, Execution, Job, Next, Outcome, Tried, serve};
 
 /// `is_watch`: leaders remember the keys that are absent.
@@ -56,7 +56,7 @@ impl Driver for Versions<'_> {
     async fn attempt(&mut self) -> Next {
         let plan = self.planner.plan_for(&self.job.request.commands, &[]);
         let mut work = plan.unwrap_or_default().work;
-        if self.is_watch && self.planner.agreed_rules() >= Rules::EXACT_WATCHES {
+        if self.is_watch {
             for work in work.values_mut() {
                 work.terms.options.add(RequestOption::Watch);
             }

@@ -26,7 +26,7 @@ use crate::serving::execute::context::Context;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::time::ClusterTime;
 use quorate_base::{Error, GroupId, Millis, Mutant, Reply, RequestId, Result, mutant};
-use quorate_machine::{Body, Command, Mode, Refusal, Request, Response, Rules, Terms, scope_of};
+use quorate_machine::{Body, Command, Mode, Refusal, Request, Response, Terms, scope_of};
 use quorate_txn::{Answer, Commit, Part, Txn, Work};
 
 /// The replies in the record of a commit.
@@ -393,13 +393,11 @@ impl Writer {
     /// Makes a change at most once.
     ///
     /// # Errors
-    /// All but [`Error::Unknown`] mean that nothing was changed. During an upgrade from a release that doesn't record changes,
-    /// [`Error::Unavailable`] may say that the change may still be made.
+    /// All but [`Error::Unknown`] mean that nothing was changed.
     pub(crate) async fn change(&self, context: &Context, body: Body) -> Result<Response> {
         let number = self.numbering.begin(HOME);
-        let is_recorded = self.planner.agreed_rules() >= Rules::NUMBERED_CHANGES;
         let request = PeerRequest::Propose(Request {
-            id: is_recorded.then_some(number.id),
+            id: Some(number.id),
             below: number.below,
             ..Request::anonymous(body)
         });
@@ -415,14 +413,11 @@ impl Writer {
             Err(RouteError::Busy) => Err(busy()),
             Err(RouteError::NoRoom(why)) => Err(Error::disk_full(&why)),
             Err(RouteError::NotDone(why)) => Err(Error::Unavailable(why)),
-            Err(RouteError::Unknown(why)) if is_recorded => {
+            Err(RouteError::Unknown(why)) => {
                 let id = number.id;
                 self.settler.settle(HOME, Number::Ours(number));
                 Err(Error::Unknown { id, why })
             }
-            Err(RouteError::Unknown(why)) => Err(Error::Unavailable(format!(
-                "{why}. The change may still take effect; it is safe to retry"
-            ))),
         }
     }
 }

@@ -42,7 +42,6 @@ async fn pair(threads: [usize; 2]) -> [Links; 2] {
             network: Arc::new(Tcp),
             peers: peers.clone(),
             layout: String::new(),
-            reads: String::new(),
             threads: threads[node as usize - 1],
             election_min: std::time::Duration::ZERO,
         });
