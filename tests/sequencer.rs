@@ -243,7 +243,7 @@ fn requests_go_in_the_order_of_their_arrival() {
     );
 }
 
-/// The first write of each joint shows whether that has run.
+/// The first write of each joined write shows whether that has run.
 #[test]
 fn joined_writes_fail_instead_of_waiting_for_a_turn_a_blocked_client_or_a_lock() {
     let leader = converse(

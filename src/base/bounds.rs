@@ -113,7 +113,7 @@ bounds! {
     /// Requests that travel to a group together.
     BUNDLE_REQUESTS_MAX = 256, tiny 1..=2, by Swarm;
     /// Requests in a bundle before further plain writes are joined into one.
-    UNJOINED_REQUESTS_MAX = 2, tiny 0..=1, by Swarm;
+    UNJOINED_REQUESTS_MAX = 2, tiny 1..=1, by Swarm;
     /// Log entries that a group's proposer has in flight if disks or links are slow.
     BATCHES_IN_FLIGHT_MAX = 8, tiny 1..=2, by Swarm;
     /// Log entries in one append to a follower.

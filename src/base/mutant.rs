@@ -139,7 +139,7 @@ with_faults_of_transactions! {
     /// The writes of a bundle all get its first number, so only one of them is executed.
     BundleSharesNumber "bundle-shares-number" "P4" Nodes;
     /// Joined writes whose outcome is unknown are sent again one by one.
-    UnknownJointSplit "unknown-joint-split" "P4" Nodes;
+    UnknownJoinedWriteSplit "unknown-joined-write-split" "P4" Nodes;
     /// A numbered script or EXEC is recorded on the shard that it writes to instead of the group chosen by its number.
     RecordsFollowKeys "records-follow-keys" "P4" Both;
     /// An unknown outcome is reported to the client as a refusal.
@@ -154,8 +154,8 @@ with_faults_of_transactions! {
     WritesFollowFailure "writes-follow-failure" "P12" Nodes;
     /// A gateway keeps sending the write of a client that has given up.
     AbandonedWritesResent "abandoned-writes-resent" "P12" Nodes;
-    /// All writes of a joint fail when one of their clients gives up.
-    JointAbandonedByOne "joint-abandoned-by-one" "P12" Nodes;
+    /// All parts of a joined write fail when one of their clients gives up.
+    JoinedWriteAbandonedByOne "joined-write-abandoned-by-one" "P12" Nodes;
     /// A coordinator keeps preparing the transaction of a client that has given up.
     AbandonedTransactionsGoOn "abandoned-transactions-go-on" "P12" Nodes;
     /// A leader without a quorum queues writes behind its entries in flight.

@@ -55,7 +55,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("cluster/serving/execute/batches/forward.rs", "JOB_BYTES_MAX"),
     ("cluster/serving/execute/computed/run.rs", "INSTRUCTIONS_MAX BATCH_INSTRUCTIONS_MAX IN_PLACE_INSTRUCTIONS_MAX"),
     ("cluster/serving/execute/shards/bundling.rs", "REQUEST_BYTES_MAX BYTES_MAX"),
-    ("cluster/serving/execute/shards/joining.rs", "BYTES_MAX"),
+    ("cluster/serving/execute/shards/joined_write.rs", "BYTES_MAX"),
     ("cluster/serving/execute/turns.rs", "KEYS_MAX"),
     ("cluster/serving/execute/computed/task.rs", "BUFFER_TRANSACTIONS_MAX"),
     ("cluster/operating/upkeep/slots/contents.rs", "BYTES_MAX"),

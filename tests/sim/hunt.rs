@@ -46,7 +46,7 @@ hunts! {
     OF_ABANDONED {
         abandoned_writes_resent: 0, "an abandoned write has overtaken a later one";
         abandoned_transactions_go_on: 9, "an abandoned write has overtaken a later one";
-        joint_abandoned_by_one: 0, "has failed because another client gave up";
+        joined_write_abandoned_by_one: 0, "has failed because another client gave up";
         queued_without_quorum: 0, "an abandoned write has run after the outage";
         stalls_unnoticed: 2, "an abandoned write has overtaken a later one";
     }
@@ -217,9 +217,9 @@ hunts! {
         requests_unnumbered: 0, "increments acknowledged";
         unknown_told_as_refused: 0, "increments acknowledged";
     }
-    OF_JOINTS {
+    OF_BUNDLES {
         bundle_shares_number: 0, "increments acknowledged";
-        unknown_joint_split: 0, "increments acknowledged";
+        unknown_joined_write_split: 0, "increments acknowledged";
     }
     OF_CONTENTION {
         nobody_takes_turns: 0, "a client starves";

@@ -214,7 +214,7 @@ series! {
         draw: Profile::draw_unanswered,
         events: [],
     }
-    OF_JOINTS: writes_that_travel_together_count_once {
+    OF_BUNDLES: writes_that_travel_together_count_once {
         seeds: 1,
         draw: Profile::draw_unanswered_together,
         events: [],

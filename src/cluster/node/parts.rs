@@ -33,7 +33,6 @@ use crate::serving::execute::interactive::reads::DraftReads;
 use crate::serving::execute::planner::Planner;
 use crate::serving::execute::shards::bundling::Bundles;
 use crate::serving::execute::shards::independent::Independent;
-use crate::serving::execute::shards::joining::Joints;
 use crate::serving::execute::shards::plans::Plans;
 use crate::serving::execute::shards::reader::Reader;
 use crate::serving::execute::shards::records::Records;
@@ -195,7 +194,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
         state.missed.clone(),
         Arc::clone(&reader),
         Arc::clone(&writer),
-        Arc::new(Joints::new(bundles, Arc::clone(&writer))),
+        bundles,
     ));
     let key_turns = key_turns(wiring, &planner);
     Basics {

@@ -11,7 +11,7 @@
 //! | `batches/` | `GroupTurns`, `Reservations`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
 //! | `computed/` | `Functions`, `Fetcher`, `Surroundings`, `Runner` | run jobs at the gateway |
 //! | here | `KeyTurns`, `Conflicts` | take turns on disputed keys, and find transactions that have lost already |
-//! | `shards/` | `Bundles`, `Reader`, `Settler`, `Writer`, `Joints`, `Records`, `Plans`, `Independent` | send requests to groups |
+//! | `shards/` | `Bundles`, `Reader`, `Settler`, `Writer`, `Records`, `Plans`, `Independent` | send requests to groups |
 //! | here | `Planner`, `ClusterTime`, `LiveSituation`, `Waiters` | tell what the node knows |
 
 pub(crate) mod batches;

@@ -3,26 +3,37 @@
 //!
 //! The first request for a shard opens a bundle, and spawns the task that sends it. The runtime runs that task behind the sessions that are
 //! ready now, so their requests join. Nothing else is waited for: a lone request leaves in the same pass of the event loop.
+//!
+//! The first requests of a bundle each keep their own number and outcome. Further small plain writes become one (`joined_write.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::joined_write::{JoinedWrite, Share};
+use super::options::WriteOptions;
 use crate::rpc::caller::Callers;
 use crate::rpc::messages::Bundled;
 use crate::rpc::numbering::Numbering;
 use crate::rpc::router::Router;
 use crate::rpc::seats::{Departure, Seat, Seats};
 use crate::serving::execute::time::ClusterTime;
-use quorate_base::bounds::BUNDLE_REQUESTS_MAX;
+use quorate_base::bounds::{BUNDLE_REQUESTS_MAX, UNJOINED_REQUESTS_MAX};
 use quorate_base::{GroupId, Mutant, mutant};
 use quorate_host::Stripes;
+use quorate_machine::Command;
 
 /// Larger requests travel alone, since their encoding may belong in another thread.
 pub(super) const REQUEST_BYTES_MAX: usize = 64 << 10;
 /// A bundle of this size takes no further request. So its message is one frame.
 const BYTES_MAX: usize = 256 << 10;
+/// A refusal costs the clients of a joined write a round. After it, writes for the shard aren't joined for this long, so that few pay for it.
+const JOIN_PAUSE: Duration = Duration::from_secs(1);
+
+/// Sends a joined write when its bundle leaves. The caller supplies it, since that takes the `Writer`, which builds on bundles.
+pub(super) type SendJoined = Box<dyn FnOnce(JoinedWrite) + Send>;
 
 pub(crate) struct Bundles {
     router: Router,
@@ -37,8 +48,10 @@ pub(crate) struct Bundles {
 struct Lane {
     /// There is one task for each of these. Only the last one takes requests.
     open: VecDeque<Bundle>,
-    /// The size of the last one that has left.
+    /// The sizes of the last bundle and the last joined write that have left, as hints for allocations.
     usual: usize,
+    usual_joined: usize,
+    joins_again_at: Option<Instant>,
 }
 
 struct Bundle {
@@ -47,6 +60,8 @@ struct Bundle {
     /// How many writes have no number yet.
     unnumbered: usize,
     seats: Arc<Seats>,
+    /// Only the last one takes writes.
+    joined: Vec<(JoinedWrite, SendJoined)>,
 }
 
 impl Bundles {
@@ -85,11 +100,12 @@ impl Bundles {
                 bytes: 0,
                 unnumbered: 0,
                 seats: Seats::for_about(lane.usual),
+                joined: Vec::new(),
             });
         }
         let last = lane.open.len() - 1;
         let bundle = &mut lane.open[last];
-        let joined = (bundle.seats.add(callers, deadline), bundle.unnumbered);
+        let place = (bundle.seats.add(callers, deadline), bundle.unnumbered);
         bundle.unnumbered += usize::from(matches!(&request, Bundled::Write(write) if write.id.is_none()));
         bundle.bytes += bytes;
         bundle.requests.push(request);
@@ -97,29 +113,53 @@ impl Bundles {
         if is_first {
             quorate_host::spawn(Arc::clone(self).send_next(shard));
         }
-        joined
+        place
     }
 
-    /// How many requests the open bundle has.
-    pub(super) fn waiting(&self, shard: u16) -> usize {
-        let lanes = self.lanes.of(shard.into());
-        let open = lanes.get(&shard).and_then(|lane| lane.open.back());
-        open.map_or(0, |bundle| bundle.requests.len())
-    }
-
-    /// Lets the sessions run that are ready now.
-    pub(super) async fn let_others_join(&self) {
-        if self.is_pool {
-            // A pool runs a new task before those that are ready.
-            tokio::task::yield_now().await;
+    /// Adds independent commands to a joined write of the open bundle. `None`: they have to be a request of their own, as the first ones
+    /// of each poll are, so that a lone client pays nothing for joining.
+    pub(super) fn join(
+        &self,
+        shard: u16,
+        commands: &[Command],
+        asked: &WriteOptions<'_>,
+        sender: impl FnOnce() -> SendJoined,
+    ) -> Option<Share> {
+        if !JoinedWrite::accepts(commands, asked) {
+            return None;
         }
+        let mut lanes = self.lanes.of(shard.into());
+        let lane = lanes.get_mut(&shard)?;
+        let bundle = lane.open.back_mut()?;
+        if !bundle.joined.last().is_some_and(|(last, _)| last.has_room()) {
+            let is_paused = lane.joins_again_at.is_some_and(|at| asked.began < at);
+            if is_paused || !UNJOINED_REQUESTS_MAX.is_reached(bundle.requests.len()) {
+                return None;
+            }
+            bundle
+                .joined
+                .push((JoinedWrite::new(lane.usual_joined, asked), sender()));
+        }
+        Some(bundle.joined.last_mut()?.0.add(commands, asked))
+    }
+
+    /// To be called when a shard has refused a joined write.
+    pub(super) fn pause_joining(&self, shard: u16) {
+        let mut lanes = self.lanes.of(shard.into());
+        lanes.entry(shard).or_default().joins_again_at = Some(Instant::now() + JOIN_PAUSE);
     }
 
     async fn send_next(self: Arc<Self>, shard: u16) {
-        self.let_others_join().await;
+        if self.is_pool {
+            // A pool runs a new task before the sessions that are ready.
+            tokio::task::yield_now().await;
+        }
         let Some(mut bundle) = self.take(shard) else {
             return;
         };
+        for (joined, send) in std::mem::take(&mut bundle.joined) {
+            send(joined);
+        }
         let group = GroupId::Shard(shard);
         self.complete(group, &mut bundle);
         self.router
@@ -132,6 +172,9 @@ impl Bundles {
         let lane = lanes.get_mut(&shard)?;
         let bundle = lane.open.pop_front()?;
         lane.usual = bundle.requests.len();
+        if let Some((joined, _)) = bundle.joined.first() {
+            lane.usual_joined = joined.commands.len();
+        }
         Some(bundle)
     }
 

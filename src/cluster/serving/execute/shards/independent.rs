@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ShardOutcome;
-use super::joining::Joints;
+use super::bundling::{Bundles, SendJoined};
+use super::joined_write::JoinedWrite;
 use super::options::WriteOptions;
 use super::reader::Reader;
 use super::writer::Writer;
@@ -15,9 +16,9 @@ use crate::rpc::work_time::time_for_commands;
 use crate::serving::execute::time_limit::TimeLimit;
 use crate::serving::memory::Memory;
 use crate::serving::pubsub::events::Missed;
-use quorate_base::{Error, GroupId, Reply, Result, RetryReason};
+use quorate_base::{Error, GroupId, Mutant, Reply, Result, RetryReason, mutant};
 use quorate_host::{Stripes, random_u64};
-use quorate_machine::{Command, Machine, Mode, Read, Seen, Shard, Terms};
+use quorate_machine::{Command, Machine, Mode, Read, RequestOption, Seen, Shard, Terms, Yield};
 
 /// What a read of a pipeline is checked against, and what the check has found.
 #[derive(Default)]
@@ -34,7 +35,7 @@ pub(crate) struct Independent {
     missed: Missed,
     reader: Arc<Reader>,
     writer: Arc<Writer>,
-    joints: Arc<Joints>,
+    bundles: Arc<Bundles>,
     /// For each shard: the epoch of the cluster map, and the [settled](Shard::settled) version that the shard has told then. A version of
     /// another epoch may be that of a group which is gone.
     told: Stripes<BTreeMap<u16, (u64, u64)>>,
@@ -48,7 +49,7 @@ impl Independent {
         missed: Missed,
         reader: Arc<Reader>,
         writer: Arc<Writer>,
-        joints: Arc<Joints>,
+        bundles: Arc<Bundles>,
     ) -> Independent {
         Independent {
             told: Stripes::default(),
@@ -58,7 +59,7 @@ impl Independent {
             missed,
             reader,
             writer,
-            joints,
+            bundles,
         }
     }
 
@@ -75,12 +76,12 @@ impl Independent {
     }
 
     /// Returns the replies to the first commands. The others were not executed, because these replies are large. `None`: they were in a
-    /// joint that had no effect.
+    /// joined write that had no effect.
     ///
     /// # Errors
     /// As for `Executor::execute`, and [`Error::Again`].
     pub(crate) async fn write(
-        &self,
+        self: &Arc<Self>,
         shard: u16,
         commands: &[Command],
         may_join: bool,
@@ -96,7 +97,11 @@ impl Independent {
             return Err(Error::OutOfMemory);
         }
         let asked = WriteOptions::new(commands, Mode::Each, limit);
-        if may_join && let Some(share) = self.joints.add(shard, commands, &asked) {
+        let sender = || -> SendJoined {
+            let this = Arc::clone(self);
+            Box::new(move |joined| drop(quorate_host::spawn(this.write_joined(shard, joined))))
+        };
+        if may_join && let Some(share) = self.bundles.join(shard, commands, &asked, sender) {
             return share.replies(&asked.context.sent).await.transpose();
         }
         match self
@@ -111,6 +116,29 @@ impl Independent {
                 Err(Error::Stopped(why))
             }
         }
+    }
+
+    async fn write_joined(self: Arc<Self>, shard: u16, joined: JoinedWrite) {
+        let (asked, terms) = (joined.options(), Terms::from(RequestOption::Yield(Yield::Joined)));
+        let written = self
+            .writer
+            .write_one(shard, &joined.commands, &terms, &asked)
+            .await;
+        let is_abandoned =
+            asked.context.callers.are_abandoned() && !mutant::is(Mutant::JoinedWriteAbandonedByOne);
+        let result = match written {
+            Ok(ShardOutcome::Replies(replies)) => Ok(replies),
+            // It may have run, so a write that was sent again under another number might run twice.
+            Err(error) if !error.is_definite() && !mutant::is(Mutant::UnknownJoinedWriteSplit) => Err(error),
+            // Each write would meet the same outage. But if one client has given up, that has ended the wait for all.
+            Err(error @ Error::Unavailable(_)) if !is_abandoned => Err(error),
+            // The cause may be a single write, such as one that needs memory, whose key has moved, or whose client has gone.
+            Ok(_) | Err(_) => {
+                self.bundles.pause_joining(shard);
+                Ok(Vec::new())
+            }
+        };
+        joined.complete(result);
     }
 
     /// As [`Independent::write`], for commands that only read. They are borrowed, and left as they were.

@@ -2,7 +2,7 @@
 
 pub(crate) mod bundling;
 pub(crate) mod independent;
-pub(crate) mod joining;
+mod joined_write;
 pub(crate) mod number;
 pub(crate) mod options;
 pub(crate) mod plans;
