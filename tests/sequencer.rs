@@ -279,10 +279,10 @@ fn a_follow_up_waits_for_company_and_then_goes_first() {
         c: prepare 3 SET c 1
         > a b c
         one: commit 1
-        > | one=Company
+        > | one=Piggyback
         after 4
         two: commit 2
-        > | one=Company two=Company
+        > | one=Piggyback two=Piggyback
         wakes in 6
         after 6
         > one two
@@ -305,7 +305,7 @@ fn a_follow_up_does_not_wait_while_others_wait_for_locks() {
         second: prepare 2 SET k 3
         > second
         end: commit 2
-        > | end=Company
+        > | end=Piggyback
         read GET k
         > end
     ",

@@ -20,9 +20,9 @@ use super::clocks::Clocks;
 use super::config::config;
 use super::confirm::{Confirmer, Leadership};
 use super::follower::FollowerReader;
-use super::gathering::Gathering;
 use super::hibernation::Hibernation;
 use super::lease::{self, LeaseOptions};
+use super::linger::Linger;
 use super::links::link::Links;
 use super::links::network::Factory;
 use super::links::wire::Call;
@@ -91,7 +91,7 @@ pub(super) struct Inner {
     founders: BTreeSet<NodeId>,
     pub(super) past: Arc<Past>,
     pub(super) proposals: mpsc::Sender<Proposal>,
-    gathering: Arc<Gathering>,
+    linger: Arc<Linger>,
     check_quorum: Mutex<CheckQuorum>,
     pub(super) questions: mpsc::Sender<Question>,
     pub(super) followed: mpsc::Sender<Query>,
@@ -183,7 +183,7 @@ impl Group {
             founders: options.members,
             past,
             proposals,
-            gathering: options.gathering,
+            linger: options.linger,
             check_quorum: Mutex::new(CheckQuorum::new(timeout)),
             questions,
             followed: follower.start(),
@@ -393,7 +393,7 @@ async fn start_raft(
     log.syncs = Arc::clone(&shared.syncs);
     log.promises = Arc::clone(&shared.leases.promises);
     log.gate = Arc::clone(&shared.gate);
-    log.lulls = Arc::clone(&options.gathering.lulls);
+    log.linger = Arc::clone(&options.linger);
     let past = log.look_back(options.may_have_forgotten).await;
     let past = past.map_err(|e| fails(&e))?;
     let purged_reads = log.purged_reads();

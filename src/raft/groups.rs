@@ -12,8 +12,8 @@ use openraft::Snapshot;
 
 use super::disk_space::DiskSpace;
 use super::format::Appended;
-use super::gathering::Gathering;
 use super::group::Group;
+use super::linger::Linger;
 use super::links::incoming::{Incoming, Taken};
 use super::links::link::{Dispatch, Links, Responder, ServiceHandler};
 use super::links::wire::{Call, Return, SnapshotPart};
@@ -32,7 +32,7 @@ pub struct Groups {
     latest: Latest,
     room: DiskSpace,
     figures: Figures,
-    gathering: Arc<Gathering>,
+    linger: Arc<Linger>,
     incoming: Incoming,
     stalled_calls: StalledCalls,
     /// True while the node lacks its earlier votes, because its data directory was emptied. It must not grant any then.
@@ -50,7 +50,7 @@ impl Groups {
             latest: Latest::default(),
             room: DiskSpace::default(),
             figures: Figures::default(),
-            gathering: Arc::default(),
+            linger: Arc::default(),
             incoming: Incoming::new(snapshots),
             stalled_calls: StalledCalls::new(),
             refilling: AtomicBool::new(refilling),
@@ -143,8 +143,8 @@ impl Groups {
 
     /// Decides how long the groups here wait for further requests.
     #[must_use]
-    pub fn gathering(&self) -> &Arc<Gathering> {
-        &self.gathering
+    pub fn linger(&self) -> &Arc<Linger> {
+        &self.linger
     }
 
     /// What the groups here measure.

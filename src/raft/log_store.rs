@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::halting::Gate;
 use super::lease::Promises;
-use super::lulls::{Lulls, Stage};
+use super::linger::{Linger, Stage};
 use super::members::{KnownMembers, Past};
 use super::state::syncs::Syncs;
 use super::{Entry, LogId, SnapshotMeta, TypeConfig, Vote, entry, format};
@@ -43,7 +43,7 @@ pub(crate) struct LogStore {
     pub(super) syncs: Arc<Syncs>,
     pub(super) promises: Arc<Promises>,
     pub(super) gate: Arc<Gate>,
-    pub(super) lulls: Arc<Lulls>,
+    pub(super) linger: Arc<Linger>,
 }
 
 /// A flag that is set when a replication stream has asked for purged entries.
@@ -104,7 +104,7 @@ impl LogStore {
             syncs: Arc::default(),
             promises: Arc::default(),
             gate: Arc::default(),
-            lulls: Arc::default(),
+            linger: Arc::default(),
         }
     }
 
@@ -220,17 +220,17 @@ impl LogStore {
             callback.io_completed(result);
         });
         self.journal.queue(records, Some(done))?;
-        self.lulls.note_input(Stage::Sync, 1);
+        self.linger.note_input(Stage::Sync);
         if !self.journal.claim_flush() {
             return Ok(());
         }
-        if self.lulls.skips(Stage::Sync) {
+        if self.linger.skips(Stage::Sync) {
             self.journal.flush();
         } else {
             // Other groups' entries often come with the same message. They would have to wait for a second sync.
-            let (journal, lulls) = (self.journal.clone(), Arc::clone(&self.lulls));
+            let (journal, linger) = (self.journal.clone(), Arc::clone(&self.linger));
             quorate_host::spawn(async move {
-                lulls.wait_anyway(Stage::Sync).await;
+                linger.always_until_quiet(Stage::Sync).await;
                 journal.flush();
             });
         }

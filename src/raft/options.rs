@@ -6,10 +6,10 @@ use std::sync::Arc;
 use super::admission::Admission;
 use super::clocks::Clocks;
 use super::disk_space::DiskSpace;
-use super::gathering::Gathering;
 use super::halting::Gate;
 use super::hibernation::HibernationOptions;
 use super::lease::{LeaseOptions, Leases};
+use super::linger::Linger;
 use super::state::figures::Figures;
 use super::state::shared::{Latest, Shared};
 use super::used::Used;
@@ -37,7 +37,7 @@ pub struct GroupOptions {
     pub used: Used,
     pub latest: Latest,
     pub room: DiskSpace,
-    pub gathering: Arc<Gathering>,
+    pub linger: Arc<Linger>,
     pub figures: Figures,
     /// A random number for this process. It keeps the ids of its proposals apart from those of the node's earlier processes.
     pub boot: u32,

@@ -2,7 +2,7 @@
 //!
 //! Only a few entries are in flight at a time (`depth.rs`), and requests that arrive meanwhile make the next entry larger. This adaptive
 //! batching causes no delay without load. If rounds are short, the next entry also waits for the clients that the last one has answered
-//! (`gathering.rs`).
+//! (`linger.rs`).
 //!
 //! The sequencer (`txn/sequencer/`) decides which requests have to wait, and in which order the others go.
 
@@ -23,10 +23,9 @@ use super::admission::Admission;
 use super::clocks::Clocks;
 use super::depth::Depth;
 use super::entry::Payload;
-use super::gathering::{Gathering, Presence};
 use super::group::{Group, GroupError};
 use super::hibernation::Hibernation;
-use super::lulls::Stage;
+use super::linger::{Linger, Presence, Stage};
 use super::options::GroupOptions;
 use super::state::figures::Figures;
 use super::state::shared::{Proposed, Shared};
@@ -44,13 +43,13 @@ use quorate_txn::sequencer::{Hold, LockedReads, Sequenced, Sequencer, View};
 pub(crate) struct Proposal {
     pub request: Request,
     pub answer: Waiter<Applied>,
-    /// Counts the request as present for [`Gathering`]. `None` if no client waits for it.
+    /// Counts the request as present for [`Linger`]. `None` if no client waits for it.
     pub presence: Option<Presence>,
 }
 
 impl Proposal {
-    pub(crate) fn new(request: Request, answer: Waiter<Applied>, gathering: &Arc<Gathering>) -> Proposal {
-        let presence = (!request.is_follow_up()).then(|| gathering.come_as(clients(&request)));
+    pub(crate) fn new(request: Request, answer: Waiter<Applied>, linger: &Arc<Linger>) -> Proposal {
+        let presence = (!request.is_follow_up()).then(|| linger.note_request(clients(&request)));
         Proposal {
             request,
             answer,
@@ -70,7 +69,7 @@ impl Sequenced for Proposal {
 
     /// Adds the wait to the answer, for the slow log. Wrapping the callback here keeps that cost away from requests that are never held.
     fn has_waited(&mut self, hold: Hold, took: Duration) {
-        if hold != Hold::Company {
+        if hold != Hold::Piggyback {
             let answer = std::mem::replace(&mut self.answer, Waiter::nobody());
             self.answer = answer.after(move |applied| applied.holds.push((hold, took)));
         }
@@ -98,7 +97,7 @@ pub(crate) struct Proposer {
     locked_reads: watch::Receiver<LockedReads>,
     hibernation: Arc<Hibernation>,
     admission: Arc<dyn Admission>,
-    gathering: Arc<Gathering>,
+    linger: Arc<Linger>,
     depth: Depth,
     figures: Figures,
     sequencer: Sequencer<Proposal>,
@@ -131,7 +130,7 @@ struct Ended {
 }
 
 impl Group {
-    /// To be called when a blocked client has joined its queues. The follow-up that frees its key must not wait for company any longer.
+    /// To be called when a blocked client has joined its queues. The follow-up that frees its key must not wait for an entry to piggyback on any longer.
     pub fn note_blocked_client(&self) {
         if self.peek(|machine| machine.as_shard().is_some_and(Shard::are_locks_awaited)) {
             self.inner.shared.lock_awaited.notify_one();
@@ -156,7 +155,7 @@ impl Proposer {
             locked_reads,
             hibernation,
             admission: Arc::clone(&options.admission),
-            gathering: Arc::clone(&options.gathering),
+            linger: Arc::clone(&options.linger),
             depth: Depth::default(),
             figures: options.figures.clone(),
             sequencer: Sequencer::default(),
@@ -187,7 +186,7 @@ impl Proposer {
                     self.ended(nonce, result);
                     if under_way.is_empty() && depth == 1 {
                         take_queued(&mut queue, &mut waiting);
-                        self.gathering.gather(waiting.iter().map(|one| clients(&one.request)).sum(), took).await;
+                        self.linger.for_clients(waiting.iter().map(|one| clients(&one.request)).sum(), took).await;
                     }
                     if waiting.is_empty() {
                         continue;
@@ -205,7 +204,7 @@ impl Proposer {
                 () = self.shared.lock_awaited.notified(), if free && self.sequencer.depends_on_blocked_clients() => {}
             }
             if !waiting.is_empty() {
-                self.gathering.lulls.wait(Stage::Entries).await;
+                self.linger.until_quiet(Stage::Entries).await;
                 take_queued(&mut queue, &mut waiting);
             }
             let is_full = self.sequence(&mut waiting);

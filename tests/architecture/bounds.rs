@@ -61,7 +61,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("cluster/operating/upkeep/slots/contents.rs", "BYTES_MAX"),
     ("gateway/burst/run.rs", "SCRIPTS_MAX NUMBERED_MAX STEPS_MAX"),
     ("gateway/server/threads.rs", "PASS_TASKS_MAX"),
-    ("gateway/session/gathering.rs", "BYTES_MAX"),
+    ("gateway/session/read_ahead.rs", "BYTES_MAX"),
     ("gateway/session/steps/cut.rs", "REQUESTS_MAX BYTES_MAX SCRIPTS_MAX"),
     ("machine/keyspace/sampling.rs", "SPARED_IN_A_ROW_MAX"),
     ("machine/keyspace/warming.rs", "KEYS_MAX"),

@@ -151,8 +151,8 @@ fn bundles(wiring: &Wiring<'_>, time: &Arc<ClusterTime>) -> Arc<Bundles> {
 
 fn basics(wiring: &Wiring<'_>) -> Basics {
     let Wiring { router, state, .. } = *wiring;
-    let lulls = Arc::clone(&wiring.groups.gathering().lulls);
-    let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me()), lulls));
+    let linger = Arc::clone(wiring.groups.linger());
+    let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me()), linger));
     let planner = planner(wiring);
     let time = cluster_time(wiring, &planner);
     let situation = situation(wiring, &planner);

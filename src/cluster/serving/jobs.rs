@@ -17,7 +17,7 @@ use crate::rpc::sent::Sent;
 use quorate_base::NodeId;
 use quorate_base::measures::Count;
 use quorate_machine::Condition;
-use quorate_raft::{Lulls, Stage};
+use quorate_raft::{Linger, Stage};
 use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 
 /// A batch keeps its keys and its room for at least this long, and for this many times as long as the last one took. After that it goes on
@@ -72,7 +72,7 @@ pub(crate) struct Waiting {
 pub(crate) struct Jobs {
     scheduler: Mutex<Scheduler<Waiting>>,
     has_news: Notify,
-    lulls: Arc<Lulls>,
+    linger: Arc<Linger>,
     orders: AtomicU64,
     /// How long the last batch took, without those that were stuck.
     last: Mutex<Duration>,
@@ -129,10 +129,10 @@ impl Place {
 }
 
 impl Jobs {
-    pub(crate) fn new(threads: usize, lulls: Arc<Lulls>) -> Jobs {
+    pub(crate) fn new(threads: usize, linger: Arc<Linger>) -> Jobs {
         Jobs {
             scheduler: Mutex::new(Scheduler::new(threads)),
-            lulls,
+            linger,
             ..Jobs::default()
         }
     }
@@ -149,7 +149,7 @@ impl Jobs {
         caller: Option<Caller>,
     ) -> oneshot::Receiver<Told> {
         let (task, told) = oneshot::channel();
-        self.lulls.note_input(Stage::Batches, 1);
+        self.linger.note_input(Stage::Batches);
         if self
             .scheduler
             .lock()
@@ -163,7 +163,7 @@ impl Jobs {
     /// Waits until batches may be able to start, and returns those that can.
     pub(crate) async fn start(self: &Arc<Self>) -> Vec<(Place, Vec<Waiting>)> {
         self.has_news.notified().await;
-        self.lulls.wait(Stage::Batches).await;
+        self.linger.until_quiet(Stage::Batches).await;
         let started = self.scheduler.lock().start();
         let place = |batch| Place {
             jobs: Arc::clone(self),

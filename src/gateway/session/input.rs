@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-use super::gathering::Gathering;
+use super::read_ahead::ReadAhead;
 use crate::connections::clients::Client;
 use crate::connections::large::Ticket;
 use quorate_base::bounds::BURST_COMMANDS_MAX;
@@ -28,7 +28,7 @@ pub(super) struct Input {
     pub buffer: BytesMut,
     pub ticket: Option<Ticket>,
     pub had_ticket: bool,
-    pub gathering: Gathering,
+    pub read_ahead: ReadAhead,
     /// Space for the next read, by the size of the last ones.
     room: usize,
     /// Whether the buffer is larger than usual.
@@ -44,7 +44,7 @@ impl Input {
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
             ticket: None,
             had_ticket: false,
-            gathering: Gathering::default(),
+            read_ahead: ReadAhead::default(),
             room: 0,
             is_flooded: false,
             counted: 0,

@@ -61,7 +61,7 @@ impl Session {
         loop {
             let mut failed = input.take_for(&self.client, &mut requests);
             if failed.is_none() && self.expects_more(&mut input, &requests) {
-                failed = Box::pin(self.gather(&mut stream, &mut input, &mut requests)).await;
+                failed = Box::pin(self.read_ahead(&mut stream, &mut input, &mut requests)).await;
             }
             failed = self.screen(&mut requests).or(failed);
             // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
@@ -103,7 +103,7 @@ impl Session {
             }
             if !has_none && !self.replies.is_closing() {
                 let is_followed = read_ahead > 0 || self.read_early(&mut stream, &mut input);
-                input.gathering.end(|| began.elapsed(), is_followed);
+                input.read_ahead.end(|| began.elapsed(), is_followed);
                 requeue().await;
             }
             self.write(&mut stream).await?;

@@ -78,7 +78,7 @@ impl Group {
                 .shared
                 .with(|state| state.machine.expect_commit(&request));
         }
-        let proposal = Proposal::new(request, answer, &self.inner.gathering);
+        let proposal = Proposal::new(request, answer, &self.inner.linger);
         if let Err(full) = self.inner.proposals.try_send(proposal) {
             GROUP_QUEUE_MAX.note_if(!self.inner.proposals.is_closed());
             full.into_inner().answer.send(Err(GroupError::Busy));

@@ -13,7 +13,7 @@
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
 //! | `BlockedClient` | a plain write | the clients whose elements it would take | 200 looks | `precedence.rs` |
 //! | `Memory` | a write that needs some | evictions | as long as they make progress | `cluster/serving/memory/admission.rs` |
-//! | `Company` | a follow-up, for which no client waits | another request, whose entry it can share | 10 ms | below |
+//! | `Piggyback` | a follow-up, for which no client waits | another request, whose entry it can share | 10 ms | below |
 //!
 //! Joined writes of several clients ([`Yield::Joined`]) wait only for memory. Other holds make them fail, and they come again one by one.
 //!
@@ -67,7 +67,7 @@ pub enum Hold {
     Read,
     BlockedClient,
     Memory,
-    Company,
+    Piggyback,
 }
 
 impl Hold {
@@ -80,7 +80,7 @@ impl Hold {
             Hold::Read => "wait for a read",
             Hold::BlockedClient => "wait for blocked clients",
             Hold::Memory => "wait for memory",
-            Hold::Company => "wait for other requests",
+            Hold::Piggyback => "wait for other requests",
         }
     }
 }
@@ -181,7 +181,7 @@ impl<T> Default for Sequencer<T> {
 }
 
 impl<T: Sequenced> Sequencer<T> {
-    /// Adds the requests that have `arrived`, and finds out for all requests what holds them, except memory and company.
+    /// Adds the requests that have `arrived`, and finds out for all requests what holds them, except memory and piggybacking.
     pub fn examine(&mut self, arrived: impl Iterator<Item = T>, mut view: View<'_>) {
         let (shard, now) = (view.machine.as_shard(), view.now);
         let mut preview = shard.and_then(Shard::preview);
@@ -207,7 +207,7 @@ impl<T: Sequenced> Sequencer<T> {
             .and_then(|_| self.queue.iter().rposition(may_stop));
         for (at, one) in self.queue.iter_mut().enumerate() {
             // These have passed all other holds, and the leader has written into them already.
-            if !matches!(one.hold(), Some(Hold::Memory | Hold::Company)) {
+            if !matches!(one.hold(), Some(Hold::Memory | Hold::Piggyback)) {
                 let obstacle = obstacle_to(one, &mut view, preview.as_mut().filter(|_| Some(at) <= last));
                 one.set(obstacle, now);
             }
@@ -220,7 +220,7 @@ impl<T: Sequenced> Sequencer<T> {
     /// `memory` is `None` if there is plenty. Otherwise it gets the bytes that each request which needs some may add.
     pub fn admit(&mut self, entry: &mut Vec<T>, memory: Option<impl FnOnce(&[u64]) -> Verdict>) -> bool {
         let verdict = self.fit_into(memory);
-        self.wait_for_company();
+        self.hold_follow_ups();
         entry.extend(
             self.queue
                 .extract_if(.., |one| one.wait.is_none())
@@ -256,7 +256,7 @@ impl<T: Sequenced> Sequencer<T> {
     }
 
     /// Holds the follow-ups, unless there will be an entry anyway, or somebody may need the locks or the memory that they free.
-    fn wait_for_company(&mut self) {
+    fn hold_follow_ups(&mut self) {
         let count = self
             .queue
             .partition_point(|one| one.priority == Priority::FollowUp);
@@ -271,7 +271,7 @@ impl<T: Sequenced> Sequencer<T> {
             || BATCH_REQUESTS_MAX.is_reached(count)
             || others.iter().any(needs_them);
         for one in follow_ups {
-            one.set((!is_due).then_some((Hold::Company, until)), self.now);
+            one.set((!is_due).then_some((Hold::Piggyback, until)), self.now);
         }
     }
 
@@ -284,7 +284,7 @@ impl<T: Sequenced> Sequencer<T> {
     /// Whether to examine the queue again when [`View::reads`] changes.
     #[must_use]
     pub fn depends_on_reads(&self) -> bool {
-        self.holds(Hold::Read) || self.holds(Hold::Company)
+        self.holds(Hold::Read) || self.holds(Hold::Piggyback)
     }
 
     /// Whether to examine the queue again when a turn has ended.
@@ -296,7 +296,7 @@ impl<T: Sequenced> Sequencer<T> {
     /// Whether to examine the queue again when a blocked client has begun to wait for a key that a transaction has locked.
     #[must_use]
     pub fn depends_on_blocked_clients(&self) -> bool {
-        self.holds(Hold::Company)
+        self.holds(Hold::Piggyback)
     }
 
     /// Whether holds follow from the applied state, so that no earlier entry may be in flight when the queue is examined.

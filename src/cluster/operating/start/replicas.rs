@@ -67,7 +67,7 @@ impl Replicas {
             used: self.node_state.memory.used(),
             latest: self.groups.latest(),
             room: self.groups.room().clone(),
-            gathering: Arc::clone(self.groups.gathering()),
+            linger: Arc::clone(self.groups.linger()),
             figures: self.groups.figures().clone(),
             boot: self.boot,
             archive: self.archive.clone(),

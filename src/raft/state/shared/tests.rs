@@ -2,7 +2,7 @@ use openraft::testing::log_id;
 
 use super::*;
 use crate::TypeConfig;
-use crate::gathering::Gathering;
+use crate::linger::Linger;
 use quorate_base::codec;
 use quorate_machine::{Body, Origin};
 
@@ -47,19 +47,19 @@ async fn latest_is_the_largest_time_of_applied_entries_and_installed_snapshots()
 async fn callers_are_answered_after_the_state_is_published_and_unlocked() {
     let latest = Latest::default();
     let shared = Arc::new(Shared::new(GroupId::Shard(0), 1, Used::default(), latest.clone()));
-    let gathering = Arc::new(Gathering::default());
-    let (seen, gathered) = (Arc::clone(&shared), Arc::clone(&gathering));
+    let linger = Arc::new(Linger::default());
+    let (seen, lingering) = (Arc::clone(&shared), Arc::clone(&linger));
     let (told, answer) = std::sync::mpsc::sync_channel(1);
     let waiter = Waiter::callback(
         move |_| {
             // The state must be unlocked by now, or this callback could block other tasks.
             let free = seen.state.try_lock().is_some();
-            let at = (seen.applied(), latest.get(), gathered.present(), free);
+            let at = (seen.applied(), latest.get(), lingering.present(), free);
             told.send(at).expect("the test listens");
         },
         || crate::GroupError::Busy,
     );
-    let proposed = Proposed::new(vec![waiter], None, Some(gathering.come()));
+    let proposed = Proposed::new(vec![waiter], None, Some(linger.note_request(1)));
     shared.expect(1, proposed);
     let batch = Batch {
         origin: Origin { node: 1, nonce: 1 },

@@ -8,7 +8,7 @@
 //! Clients such as ioredis send each command by itself and don't wait for its reply. A connection shows that when requests arrive while a
 //! burst runs, and both together are the number that it has in flight. From then on, a burst with less than half of that number waits for
 //! the rest. That gains only if the rest comes in time and nothing more follows, which is rarely so for independent requests. After waits
-//! that gained nothing, more and more bursts aren't delayed. `raft/gathering.rs` does the same for the requests of many connections.
+//! that gained nothing, more and more bursts aren't delayed. `raft/linger.rs` does the same for the requests of many connections.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ const TIMEOUT_MAX: Duration = Duration::from_millis(10);
 const BYTES_MAX: usize = 64 << 10;
 
 #[derive(Debug, Default)]
-pub(super) struct Gathering {
+pub(super) struct ReadAhead {
     /// How many requests the client seems to have in flight.
     expected: usize,
     /// The number of requests in the last burst.
@@ -43,7 +43,7 @@ pub(super) struct Gathering {
     backoff: Backoff,
 }
 
-impl Gathering {
+impl ReadAhead {
     /// Records the end of a burst. `is_followed`: further requests have arrived meanwhile.
     pub(super) fn end(&mut self, took: impl FnOnce() -> Duration, is_followed: bool) {
         // Most clients wait for each reply, and then nothing needs the time.
@@ -57,7 +57,7 @@ impl Gathering {
         self.took.min(TIMEOUT_MAX)
     }
 
-    /// Begins a burst with the requests that are `present`. Returns whether to wait for more. Then [`Gathering::end_wait`] has to follow.
+    /// Begins a burst with the requests that are `present`. Returns whether to wait for more. Then [`ReadAhead::end_wait`] has to follow.
     fn begin(&mut self, present: usize, writes: impl FnOnce() -> bool) -> bool {
         let was_followed = std::mem::take(&mut self.was_followed);
         if std::mem::take(&mut self.was_complete) {
@@ -92,20 +92,20 @@ impl Session {
     pub(super) fn expects_more(&self, input: &mut Input, requests: &Requests) -> bool {
         let writes = |first: &Vec<Bytes>| self.transaction.may_write(first);
         let first = requests.front();
-        first.is_some_and(|first| input.gathering.begin(requests.len(), || writes(first)))
+        first.is_some_and(|first| input.read_ahead.begin(requests.len(), || writes(first)))
     }
 
     /// Adds the requests that arrive until the burst is complete or has waited for long enough. Returns as [`Input::take`].
-    pub(super) async fn gather(
+    pub(super) async fn read_ahead(
         &self,
         stream: &mut Stream,
         input: &mut Input,
         requests: &mut Requests,
     ) -> Option<String> {
-        let (until, mut failed) = (Instant::now() + input.gathering.timeout(), None);
+        let (until, mut failed) = (Instant::now() + input.read_ahead.timeout(), None);
         let bytes = |requests: &Requests| requests.iter().flatten().map(Bytes::len).sum::<usize>();
         while failed.is_none()
-            && !input.gathering.is_complete(requests.len())
+            && !input.read_ahead.is_complete(requests.len())
             && input.is_small()
             && bytes(requests) < BYTES_MAX
         {
@@ -117,7 +117,7 @@ impl Session {
             self.note_read(stream, input, read);
             failed = input.take_for(&self.client, requests);
         }
-        input.gathering.end_wait(requests.len());
+        input.read_ahead.end_wait(requests.len());
         failed
     }
 
@@ -141,53 +141,53 @@ mod tests {
     use super::*;
 
     /// A connection on which nine writes have arrived while one ran.
-    fn with_ten_in_flight() -> Gathering {
-        let mut gathering = Gathering::default();
-        assert!(!gathering.begin(1, || true), "nothing is known yet");
-        gathering.end(|| Duration::ZERO, true);
-        assert!(!gathering.begin(9, || true), "most of them are there");
-        gathering
+    fn with_ten_in_flight() -> ReadAhead {
+        let mut read_ahead = ReadAhead::default();
+        assert!(!read_ahead.begin(1, || true), "nothing is known yet");
+        read_ahead.end(|| Duration::ZERO, true);
+        assert!(!read_ahead.begin(9, || true), "most of them are there");
+        read_ahead
     }
 
     #[test]
     fn a_client_that_waits_for_its_replies_is_never_delayed() {
-        let mut gathering = Gathering::default();
+        let mut read_ahead = ReadAhead::default();
         for present in [1, 100, 1, 7, 1] {
-            assert!(!gathering.begin(present, || true));
+            assert!(!read_ahead.begin(present, || true));
         }
     }
 
     #[test]
     fn the_first_writes_wait_for_the_others_but_reads_do_not() {
-        let mut gathering = with_ten_in_flight();
+        let mut read_ahead = with_ten_in_flight();
         for _ in 0..100 {
-            assert!(gathering.begin(2, || true));
-            assert!(!gathering.is_complete(9) && gathering.is_complete(10));
-            gathering.end_wait(10);
+            assert!(read_ahead.begin(2, || true));
+            assert!(!read_ahead.is_complete(9) && read_ahead.is_complete(10));
+            read_ahead.end_wait(10);
         }
-        assert!(!gathering.begin(1, || false));
+        assert!(!read_ahead.begin(1, || false));
     }
 
     #[test]
     fn a_client_that_has_become_quiet_is_delayed_once() {
-        let mut gathering = with_ten_in_flight();
-        assert!(gathering.begin(1, || true));
-        gathering.end_wait(1);
-        assert!((0..100).all(|_| !gathering.begin(1, || true)));
+        let mut read_ahead = with_ten_in_flight();
+        assert!(read_ahead.begin(1, || true));
+        read_ahead.end_wait(1);
+        assert!((0..100).all(|_| !read_ahead.begin(1, || true)));
     }
 
     #[test]
     fn single_commands_between_pipelines_that_arrive_in_parts_are_hardly_delayed() {
-        let (mut gathering, mut delayed) = (Gathering::default(), 0);
+        let (mut read_ahead, mut delayed) = (ReadAhead::default(), 0);
         for _ in 0..10_000 {
-            if gathering.begin(2, || true) {
-                gathering.end_wait(10);
+            if read_ahead.begin(2, || true) {
+                read_ahead.end_wait(10);
             } else {
-                gathering.end(|| Duration::ZERO, true);
-                assert!(!gathering.begin(8, || true));
+                read_ahead.end(|| Duration::ZERO, true);
+                assert!(!read_ahead.begin(8, || true));
             }
-            if gathering.begin(1, || true) {
-                gathering.end_wait(1);
+            if read_ahead.begin(1, || true) {
+                read_ahead.end_wait(1);
                 delayed += 1;
             }
         }
@@ -196,13 +196,13 @@ mod tests {
 
     #[test]
     fn independent_requests_are_hardly_delayed_even_if_each_wait_gets_enough() {
-        let (mut gathering, mut waits) = (Gathering::default(), 0);
+        let (mut read_ahead, mut waits) = (ReadAhead::default(), 0);
         for present in [1, 5].into_iter().cycle().take(20_000) {
-            if gathering.begin(present, || true) {
-                gathering.end_wait(gathering.expected);
+            if read_ahead.begin(present, || true) {
+                read_ahead.end_wait(read_ahead.expected);
                 waits += 1;
             }
-            gathering.end(|| Duration::ZERO, true);
+            read_ahead.end(|| Duration::ZERO, true);
         }
         assert!((1..30).contains(&waits), "{waits}");
     }
