@@ -1,6 +1,6 @@
 //! The values that settings have on this node. For each, the first of these counts:
 //!
-//! 1. what the cluster has stored, by `CONFIG SET` (`machine/settings.rs`; `services/settings.rs` keeps this node up to date)
+//! 1. what the cluster has stored, by `CONFIG SET` (`machine/settings.rs`; `metadata/settings.rs` keeps this node up to date)
 //! 2. what was set only in memory: by `DEBUG`
 //! 3. the config file, or what the node inherits in its place
 //! 4. Redis's default

@@ -9,7 +9,7 @@
 //!
 //! Nothing here reads a clock or creates randomness: each entry contains the time and a random seed.
 //!
-//! Not here: the choice of the keys to evict (`cluster/serving/memory/evictor.rs`). Log entries name them.
+//! Not here: the choice of the keys to evict (`cluster/data_plane/memory/evictor.rs`). Log entries name them.
 
 #![warn(unreachable_pub)]
 

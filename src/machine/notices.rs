@@ -1,7 +1,7 @@
 //! Collects what commands publish: keyspace events, and the messages of transactions and scripts.
 //!
 //! The replica that proposed a log entry publishes its messages after it has applied the entry. Those of a prepared transaction wait at each
-//! replica, and go to the coordinator with the vote. `cluster/serving/pubsub/mod.rs` explains why that keeps them in commit order.
+//! replica, and go to the coordinator with the vote. `cluster/data_plane/pubsub/mod.rs` explains why that keeps them in commit order.
 //!
 //! Like the rest of [`super::keyspace::interest`], this isn't part of the replicated state: each node's settings decide which events it collects.
 

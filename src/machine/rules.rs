@@ -8,7 +8,7 @@
 //! ```
 //!
 //! All groups follow the rules in the cluster map ([`ClusterMap::version`](super::map::ClusterMap::version)), which rise when an upgrade is
-//! made final: until then, nodes can go back to the release before. The leaders log the entries (`cluster/operating/upkeep/rules.rs`). Snapshots
+//! made final: until then, nodes can go back to the release before. The leaders log the entries (`cluster/control_plane/cluster_version/rules.rs`). Snapshots
 //! contain the current rules. A corrected command asks its view for the rules, and does as before under older ones.
 
 use std::fmt;
@@ -165,7 +165,7 @@ impl Rules {
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;
     /// The newest rules of the release before, and so the oldest under which a node serves clients. All nodes that can link with this one
-    /// know them, so it moves a cluster with older ones to these when it starts (`cluster/operating/start/rules.rs`).
+    /// know them, so it moves a cluster with older ones to these when it starts (`cluster/control_plane/start/rules.rs`).
     pub const KNOWN_TO_ALL: Rules = Rules::RELEASE_0_4;
 
     /// As [`Rules::NEWEST`], unless a test lets this node pretend to be another release.

@@ -1,5 +1,5 @@
 //! Remembers on which channels the last log entries of other nodes have published. If their leader fails, nobody knows whether it has
-//! delivered those messages, so the next leader has their subscribers disconnected (`cluster/serving/pubsub/gaps.rs`).
+//! delivered those messages, so the next leader has their subscribers disconnected (`cluster/data_plane/pubsub/gaps.rs`).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! What a leader asks the memory limit (`cluster/serving/memory/mod.rs`) before it proposes an entry.
+//! What a leader asks the memory limit (`cluster/data_plane/memory/mod.rs`) before it proposes an entry.
 
 use quorate_base::GroupId;
 use quorate_machine::{Eviction, Room};

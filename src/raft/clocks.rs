@@ -8,7 +8,7 @@
 //! Replicated time never goes back. Without the limit, one entry of a leader whose clock is a day ahead would expire every key with a
 //! shorter time to live, for good. The limit is small, so that all shards agree on the time, as a script on several of them needs.
 //!
-//! `cluster/operating/upkeep/leader_watch.rs` asks the peers for their clocks twice a second. In between, the monotonic clock says how far they have advanced.
+//! `cluster/control_plane/monitors/leader_watch.rs` asks the peers for their clocks twice a second. In between, the monotonic clock says how far they have advanced.
 //! After a jump of the own clock the peers are asked again before the next log entry gets a time ([`Clocks::sure`]), because all clocks
 //! may have jumped, for example when suspended machines wake up.
 //!

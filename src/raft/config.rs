@@ -15,7 +15,7 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         max_payload_entries: APPEND_ENTRIES_MAX.get_u64(),
         // Other messages of replication also count as heartbeats.
         heartbeat_min_interval: Some(options.heartbeat_ms / 2),
-        // Snapshots depend on the bytes of log, not on the number of entries, so `cluster/operating/upkeep/housekeeping.rs` triggers them.
+        // Snapshots depend on the bytes of log, not on the number of entries, so `cluster/control_plane/local_replicas/housekeeping.rs` triggers them.
         snapshot_policy: SnapshotPolicy::Never,
         // The same holds for purging the log: see `Group::purge_behind_snapshot`.
         max_in_snapshot_log_to_keep: u64::MAX / 4,

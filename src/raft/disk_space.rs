@@ -15,7 +15,7 @@
 //!
 //! All this happens before openraft sees a write, because it stops a replica whose log can't be written.
 //!
-//! The nodes send each other their [`DiskLevel`] (`cluster/operating/upkeep/disk_watch.rs`). A node that has sent none lately counts as one with
+//! The nodes send each other their [`DiskLevel`] (`cluster/control_plane/monitors/disk_watch.rs`). A node that has sent none lately counts as one with
 //! space: whether it is alive is not decided here.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -29,7 +29,7 @@
 //! newest committed one at some moment since the read began, and the read linearizes there. For the same reason a follower may answer once
 //! it has applied the leader's read index (`follower.rs`).
 //!
-//! Not here: reads of several shards (`cluster/serving/execute/shards/reader.rs`), and the order of a pipeline's reads (`gateway/burst/shards.rs`).
+//! Not here: reads of several shards (`cluster/data_plane/executor/shards/reader.rs`), and the order of a pipeline's reads (`gateway/burst/shards.rs`).
 
 use std::sync::Arc;
 use std::time::Duration;

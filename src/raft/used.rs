@@ -1,4 +1,4 @@
-//! Counts the bytes that a node's replicas hold, for the memory limit (`cluster/serving/memory/mod.rs`).
+//! Counts the bytes that a node's replicas hold, for the memory limit (`cluster/data_plane/memory/mod.rs`).
 //!
 //! Keys whose slots move count once, although a node with replicas of both shards has them twice for a while. Otherwise the split that
 //! relieves a full cluster would first have writes refused, or keys evicted.

@@ -1,5 +1,5 @@
 //! Runs two-phase commit for the transactions of one coordinator leader. Their state is in memory. What must survive the leader is in the
-//! coordinator group's log. Methods return [`Effect`]s, which `cluster/serving/commit/driver.rs` performs.
+//! coordinator group's log. Methods return [`Effect`]s, which `cluster/data_plane/commit/driver.rs` performs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

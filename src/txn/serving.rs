@@ -1,5 +1,5 @@
 //! The one loop of a request. [`Job::after`] is its table: it says what follows each outcome of an attempt. The loop acts on that, and a
-//! [`Driver`] does the sending and waiting, in a node (`cluster/serving/execute/`) as in the simulation (`tests/txn_sim`).
+//! [`Driver`] does the sending and waiting, in a node (`cluster/data_plane/executor/`) as in the simulation (`tests/txn_sim`).
 //!
 //! ```text
 //!        ┌──────────────┬──────────────────────────────┬──────────────────────────────┐

@@ -23,15 +23,15 @@ const WAITS: &str = "fs:: File:: OpenOptions:: tempfile:: read_to_string( .is_fi
 /// Files in `src/`, with their functions that may wait, or `*` for all.
 const MAY_WAIT: &[(&str, &str)] = &[
     // Their callers are checked instead, by `WAITS`.
-    ("cluster/operating/joining/remembered.rs", "*"),
-    ("cluster/operating/start/damage.rs", "intact_store"),
-    ("cluster/operating/start/env.rs", "real"),
-    ("cluster/operating/start/next.rs", "data_obstacles"),
+    ("cluster/control_plane/membership/remembered.rs", "*"),
+    ("cluster/control_plane/start/damage.rs", "intact_store"),
+    ("cluster/control_plane/start/env.rs", "real"),
+    ("cluster/control_plane/start/next.rs", "data_obstacles"),
     (
-        "cluster/operating/start/opened.rs",
+        "cluster/control_plane/start/opened.rs",
         "open_or_begin_anew open_snapshots check_records check_watermark read_directory",
     ),
-    ("cluster/operating/start/volumes.rs", "former_clusters"),
+    ("cluster/control_plane/start/volumes.rs", "former_clusters"),
     ("gateway/access/configured.rs", "read"),
     ("gateway/access/file.rs", "load save"),
     ("host/tls/material.rs", "read"),
@@ -46,10 +46,10 @@ const MAY_WAIT: &[(&str, &str)] = &[
     ("host/net.rs", "backlog"),
     // They run before the node serves anybody.
     (
-        "cluster/operating/joining/newcomer.rs",
+        "cluster/control_plane/membership/newcomer.rs",
         "join_within come_back look_for_cluster",
     ),
-    ("cluster/operating/start/salvage.rs", "*"),
+    ("cluster/control_plane/start/salvage.rs", "*"),
     ("gateway/server/node.rs", "run"),
     ("gateway/server/ports.rs", "listen"),
     ("gateway/server/security.rs", "between_nodes"),

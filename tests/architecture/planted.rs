@@ -47,7 +47,7 @@ fn methods_of_node_outside_its_module_are_found() {
     let check = |path, text| modules::node_methods(&file(path, text));
     for text in ["impl Node {}", "impl Situation for crate::node::Node {}"] {
         finds(
-            &check("src/cluster/operating/status/x.rs", text),
+            &check("src/cluster/control_plane/status/x.rs", text),
             1,
             "`impl Node`",
         );
@@ -55,7 +55,7 @@ fn methods_of_node_outside_its_module_are_found() {
         passes(&check("src/ring/x.rs", text));
     }
     let similar = "impl NodeRow { fn f(x: impl Copy) -> Node { Node {} } }";
-    passes(&check("src/cluster/operating/status/x.rs", similar));
+    passes(&check("src/cluster/control_plane/status/x.rs", similar));
 }
 
 #[test]

@@ -306,7 +306,7 @@ fn a_feed_goes_on_if_shards_restart_before_the_first_coordinator() {
     for node in early.clone() {
         let log = (
             "QUORATE_LOG".into(),
-            "quorate_cluster::operating::feeds=debug".into(),
+            "quorate_cluster::control_plane::feeds=debug".into(),
         );
         nodes.launches.entry(node).or_default().env.push(log);
         nodes.launch(node, None);

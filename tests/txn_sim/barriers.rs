@@ -1,4 +1,4 @@
-//! Backups, which close all slots of one shard after another and open them again, as `src/cluster/operating/services/copying.rs` does. Often the
+//! Backups, which close all slots of one shard after another and open them again, as `src/cluster/control_plane/backups/cluster_copy.rs` does. Often the
 //! backup's node dies in between. Then nobody sends `Reopen`, and only time opens the slots.
 //!
 //! Only in runs in which slots move, so that the barriers of backups and of moves meet.

@@ -1,4 +1,4 @@
-//! Simulated gateways, which work like `src/cluster/serving/execute/mod.rs`. They number requests, send `Begin` to the next leader if there
+//! Simulated gateways, which work like `src/cluster/data_plane/executor/mod.rs`. They number requests, send `Begin` to the next leader if there
 //! is no answer, finally have an unanswered transaction aborted in the log, and repeat a single shard's request under its id.
 
 use std::collections::BTreeMap;

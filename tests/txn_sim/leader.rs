@@ -1,4 +1,4 @@
-//! Simulated leaders of coordinator groups, which perform the coordinator's effects like `src/cluster/serving/commit/driver.rs`. A
+//! Simulated leaders of coordinator groups, which perform the coordinator's effects like `src/cluster/data_plane/commit/driver.rs`. A
 //! leader may be alive, deposed without knowing it, deposed and only finishing its deliveries, or dead.
 
 use std::collections::BTreeMap;
@@ -528,7 +528,7 @@ impl World {
         self.ask_to_forget(shard);
     }
 
-    /// Asks whether the votes that a shard keeps are still needed, like `src/cluster/serving/commit/forgetting.rs`.
+    /// Asks whether the votes that a shard keeps are still needed, like `src/cluster/data_plane/commit/forgetting.rs`.
     pub fn ask_to_forget(&mut self, shard: usize) {
         let log = &self.shards[shard];
         let group = log.group;
@@ -558,7 +558,7 @@ impl World {
         }
     }
 
-    /// Asks for the decisions of all transactions that have been prepared for too long, like `src/cluster/serving/commit/recovery.rs`.
+    /// Asks for the decisions of all transactions that have been prepared for too long, like `src/cluster/data_plane/commit/recovery.rs`.
     pub fn recover_shard(&mut self, shard: usize) {
         let now = self.clock();
         let log = &self.shards[shard];

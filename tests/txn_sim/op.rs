@@ -176,7 +176,7 @@ impl Op {
         self.parts = self.plan.work.iter().map(part).collect();
     }
 
-    /// Runs the commands at the gateway, as `src/cluster/serving/execute/computed/run.rs` does for those that need the data of several shards. Unless the
+    /// Runs the commands at the gateway, as `src/cluster/data_plane/executor/computed/run.rs` does for those that need the data of several shards. Unless the
     /// operation is strict, each command stands for a transaction of its own, and all are committed together.
     fn run_at_gateway(&self, now: Millis, seed: u64) -> Vec<Command> {
         let mut scratch = Scratch::new(now, false);

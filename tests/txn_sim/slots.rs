@@ -1,4 +1,4 @@
-//! Slots that move from one shard to another while transactions run, as `src/cluster/operating/upkeep/slots/mover.rs` moves them. Gateways know the
+//! Slots that move from one shard to another while transactions run, as `src/cluster/control_plane/placement/slots/mover.rs` moves them. Gateways know the
 //! move only after a shard has answered `Moved`.
 //!
 //! The mover has faults: it dies, stands still while the slots are closed, loses a change, or doesn't wait for transactions. The shards

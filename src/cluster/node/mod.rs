@@ -16,8 +16,8 @@ use tokio::time::Instant;
 
 use self::parts::{Parts, Wiring};
 use self::state::NodeState;
+use crate::control_plane::monitors::members;
 use crate::findings::Usable;
-use crate::operating::upkeep::members;
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_config::Config;

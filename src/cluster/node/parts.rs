@@ -5,48 +5,48 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use super::state::NodeState;
-use crate::operating::feeds::Feeds;
-use crate::operating::feeds::context::MergeContext;
-use crate::operating::feeds::keeper::Keeper;
-use crate::operating::feeds::pages::Pages;
-use crate::operating::services::chores::Chores;
-use crate::operating::services::copying::Copier;
-use crate::operating::services::leaving::Leaving;
-use crate::operating::services::settings::ClusterSettings;
-use crate::operating::services::users::ClusterUsers;
+use crate::control_plane::backups::cluster_copy::Copier;
+use crate::control_plane::chores::Chores;
+use crate::control_plane::feeds::Feeds;
+use crate::control_plane::feeds::context::MergeContext;
+use crate::control_plane::feeds::keeper::Keeper;
+use crate::control_plane::feeds::pages::Pages;
+use crate::control_plane::metadata::settings::ClusterSettings;
+use crate::control_plane::metadata::users::ClusterUsers;
+use crate::control_plane::placement::handover::Leaving;
+use crate::data_plane::executor::Executor;
+use crate::data_plane::executor::batches::attempt::Attempts;
+use crate::data_plane::executor::batches::forward::Forwarder;
+use crate::data_plane::executor::batches::reserving::Reservations;
+use crate::data_plane::executor::batches::schedule::Batches;
+use crate::data_plane::executor::batches::timing::Timing;
+use crate::data_plane::executor::batches::turns::GroupTurns;
+use crate::data_plane::executor::computed::fetcher::Fetcher;
+use crate::data_plane::executor::computed::functions::Functions;
+use crate::data_plane::executor::computed::runner::Runner;
+use crate::data_plane::executor::computed::values::Surroundings;
+use crate::data_plane::executor::conflicts::Conflicts;
+use crate::data_plane::executor::guests::Guests;
+use crate::data_plane::executor::interactive::Drafts;
+use crate::data_plane::executor::interactive::reads::DraftReads;
+use crate::data_plane::executor::planner::Planner;
+use crate::data_plane::executor::shards::bundling::Bundles;
+use crate::data_plane::executor::shards::independent::Independent;
+use crate::data_plane::executor::shards::plans::Plans;
+use crate::data_plane::executor::shards::reader::Reader;
+use crate::data_plane::executor::shards::records::Records;
+use crate::data_plane::executor::shards::settler::Settler;
+use crate::data_plane::executor::shards::writer::Writer;
+use crate::data_plane::executor::situation::LiveSituation;
+use crate::data_plane::executor::time::ClusterTime;
+use crate::data_plane::executor::turns::KeyTurns;
+use crate::data_plane::executor::waiters::Waiters;
+use crate::data_plane::jobs::Jobs;
+use crate::data_plane::numbered::outcome::OutcomeLookup;
+use crate::data_plane::numbered::questions::Questions;
+use crate::data_plane::numbered::sessions::ClientSessions;
+use crate::data_plane::profiles::ScriptProfiles;
 use crate::rpc::router::Router;
-use crate::serving::execute::Executor;
-use crate::serving::execute::batches::attempt::Attempts;
-use crate::serving::execute::batches::forward::Forwarder;
-use crate::serving::execute::batches::reserving::Reservations;
-use crate::serving::execute::batches::schedule::Batches;
-use crate::serving::execute::batches::timing::Timing;
-use crate::serving::execute::batches::turns::GroupTurns;
-use crate::serving::execute::computed::fetcher::Fetcher;
-use crate::serving::execute::computed::functions::Functions;
-use crate::serving::execute::computed::runner::Runner;
-use crate::serving::execute::computed::values::Surroundings;
-use crate::serving::execute::conflicts::Conflicts;
-use crate::serving::execute::guests::Guests;
-use crate::serving::execute::interactive::Drafts;
-use crate::serving::execute::interactive::reads::DraftReads;
-use crate::serving::execute::planner::Planner;
-use crate::serving::execute::shards::bundling::Bundles;
-use crate::serving::execute::shards::independent::Independent;
-use crate::serving::execute::shards::plans::Plans;
-use crate::serving::execute::shards::reader::Reader;
-use crate::serving::execute::shards::records::Records;
-use crate::serving::execute::shards::settler::Settler;
-use crate::serving::execute::shards::writer::Writer;
-use crate::serving::execute::situation::LiveSituation;
-use crate::serving::execute::time::ClusterTime;
-use crate::serving::execute::turns::KeyTurns;
-use crate::serving::execute::waiters::Waiters;
-use crate::serving::jobs::Jobs;
-use crate::serving::numbered::outcome::OutcomeLookup;
-use crate::serving::numbered::questions::Questions;
-use crate::serving::numbered::sessions::ClientSessions;
-use crate::serving::profiles::ScriptProfiles;
 use quorate_config::Config;
 use quorate_raft::Groups;
 
@@ -375,7 +375,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
     }
 }
 
-/// The components of `services/`.
+/// The components of the control plane that the gateway calls.
 pub(crate) struct Services {
     pub lookup: Arc<OutcomeLookup>,
     pub sessions: Arc<ClientSessions>,

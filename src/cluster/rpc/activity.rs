@@ -1,4 +1,4 @@
-//! What nodes tell each other about their keys, clients and events (`operating/activity/`).
+//! What nodes tell each other about their keys, clients and events (`control_plane/activity/`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

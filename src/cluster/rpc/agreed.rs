@@ -1,4 +1,4 @@
-//! The rules that all groups follow, which decide what a node may send. `operating/upkeep/rules.rs` spreads them.
+//! The rules that all groups follow, which decide what a node may send. `control_plane/cluster_version/rules.rs` spreads them.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -1,4 +1,4 @@
-//! Sends the requests of a bundle to their group, and answers the bundles of other nodes. `execute/shards/bundling.rs` forms them.
+//! Sends the requests of a bundle to their group, and answers the bundles of other nodes. `executor/shards/bundling.rs` forms them.
 //!
 //! ```text
 //!  bundle ─▶ one look at the route ─┬─ the replica here ────────────────────────────────────▶ answers, by position ─▶ seats

@@ -1,4 +1,4 @@
-//! A job that a gateway forwards to the home of its keys, and the answer. `execute/batches/forward.rs` has the protocol.
+//! A job that a gateway forwards to the home of its keys, and the answer. `executor/batches/forward.rs` has the protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -1,5 +1,5 @@
-//! Counts writes by the gateway that they came from, so that leadership can follow them (`cluster/operating/upkeep/leaders.rs`). Also samples their
-//! slots, so that a hot shard can hand over the right ones (`cluster/operating/upkeep/sharding.rs`).
+//! Counts writes by the gateway that they came from, so that leadership can follow them (`cluster/control_plane/placement/leaders.rs`). Also samples their
+//! slots, so that a hot shard can hand over the right ones (`cluster/control_plane/placement/shard_planner.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

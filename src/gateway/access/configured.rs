@@ -1,6 +1,6 @@
 //! What the users in a node's config do to those of the cluster.
 //!
-//! What was edited in the config since the node's last start takes effect (`cluster/operating/services/config_edits.rs` tells why that
+//! What was edited in the config since the node's last start takes effect (`cluster/control_plane/metadata/config_edits.rs` tells why that
 //! undoes nothing newer). A user's login and its rights count separately, so an edit of its rights brings back no password. The rest of the
 //! config only closes what is open.
 //!

@@ -1,6 +1,6 @@
 //! Writes keys and libraries of functions as an RDB file, for clients that ask for it by `SYNC`.
 //!
-//! The file stands for one moment, at which the shards were copied (`cluster/operating/services/copying.rs`). Memory holds a few parts of it, whatever
+//! The file stands for one moment, at which the shards were copied (`cluster/control_plane/backups/cluster_copy.rs`). Memory holds a few parts of it, whatever
 //! the cluster has.
 
 use std::collections::BTreeMap;

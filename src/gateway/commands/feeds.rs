@@ -1,4 +1,4 @@
-//! `FEED`: creates, shows and drops change feeds (`cluster/operating/feeds/`).
+//! `FEED`: creates, shows and drops change feeds (`cluster/control_plane/feeds/`).
 
 use bytes::Bytes;
 

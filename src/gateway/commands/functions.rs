@@ -1,4 +1,4 @@
-//! `FUNCTION`: loads, lists, deletes, dumps and restores libraries of functions. `cluster/serving/execute/computed/functions.rs` changes the replicated libraries.
+//! `FUNCTION`: loads, lists, deletes, dumps and restores libraries of functions. `cluster/data_plane/executor/computed/functions.rs` changes the replicated libraries.
 
 use std::time::Duration;
 

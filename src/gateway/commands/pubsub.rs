@@ -1,4 +1,4 @@
-//! `PUBLISH`, and `PUBSUB`, which shows what clients are subscribed to. `cluster/serving/pubsub/mod.rs` delivers the messages.
+//! `PUBLISH`, and `PUBSUB`, which shows what clients are subscribed to. `cluster/data_plane/pubsub/mod.rs` delivers the messages.
 
 use std::collections::BTreeMap;
 

@@ -1,6 +1,6 @@
 //! Confirms the loans of pops whose replies have reached their clients (`machine/commands/loans.rs`). No client waits for that.
 //!
-//! The replicas hear of a delivery at once (`cluster/serving/blocking/deliveries.rs`). So its confirmation can wait for others, and all
+//! The replicas hear of a delivery at once (`cluster/data_plane/blocking/deliveries.rs`). So its confirmation can wait for others, and all
 //! that a node has for a shard take one request.
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! A connection's subscriptions: `SUBSCRIBE`, `UNSUBSCRIBE` and their variants, and the messages that a subscriber gets.
-//! `cluster/serving/pubsub/mod.rs` delivers them. `MONITOR` is a subscription to the requests of all clients (`observe/monitors.rs`).
+//! `cluster/data_plane/pubsub/mod.rs` delivers them. `MONITOR` is a subscription to the requests of all clients (`observe/monitors.rs`).
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
 //! `CLIENT TRACKING` of one connection: tracks the keys that its commands read, and sends the invalidation messages. The node's table of
-//! tracked keys is in `cluster/serving/tracking/`.
+//! tracked keys is in `cluster/data_plane/tracking/`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Tells whether a condition looks lost at a replica that may be behind. This is only a hint (`cluster/serving/execute/conflicts.rs`).
+//! Tells whether a condition looks lost at a replica that may be behind. This is only a hint (`cluster/data_plane/executor/conflicts.rs`).
 //!
 //! A client that repeats a transaction usually finds its keys still locked by its last one, and a follower may not have that one at all.
 //! Neither is a reason for a doubt. Only a write after the one that the client has seen is.

@@ -11,7 +11,7 @@
 //! ```
 //!
 //! **A live session is never dropped.** So for [`SESSION_IDLE_MS`] after a request was first sent, the table knows whether it was executed,
-//! however many other sessions come and go. Gateways bound the live ones, by refusing new sessions (`cluster/serving/numbered/sessions.rs`).
+//! however many other sessions come and go. Gateways bound the live ones, by refusing new sessions (`cluster/data_plane/numbered/sessions.rs`).
 //!
 //! An idle session has no replies, but keeps a watermark above all its numbers, so that later duplicates aren't executed either. An ended
 //! one has no duplicates any more (see [`SessionEnd`]). Its watermark stays for a while only because a coordinator records a commit after

@@ -1,5 +1,5 @@
 //! What a shard's leader does for queues: it adds delayed entries that are due, moves dead letters, and reclaims loans
-//! (`cluster/operating/services/chores.rs`).
+//! (`cluster/control_plane/chores.rs`).
 //!
 //! Each chore is a strict transaction of ordinary commands that name their keys. So locks, `WATCH`, leases, blocked readers and moves of
 //! slots treat it like a client's, and one that runs twice or on an old state does no harm.

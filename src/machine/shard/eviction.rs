@@ -1,7 +1,7 @@
 //! Removes keys to free memory, and expired keys.
 //!
 //! ```text
-//!  candidates of all shards ─▶ `cluster/serving/memory/evictor.rs` chooses ─▶ Body::Evict in the log ─▶ all replicas remove the same keys
+//!  candidates of all shards ─▶ `cluster/data_plane/memory/evictor.rs` chooses ─▶ Body::Evict in the log ─▶ all replicas remove the same keys
 //!  no candidates            ─▶ Body::Full in the log ─▶ all replicas refuse commands that may need more memory
 //! ```
 //!

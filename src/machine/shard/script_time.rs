@@ -1,5 +1,5 @@
 //! The latest time that a script has seen whose writes were committed here. Gateways get it with the values that they read, and give the
-//! next script a later one (`cluster/serving/time.rs`).
+//! next script a later one (`cluster/data_plane/time.rs`).
 //!
 //! Snapshots and moving slots don't carry it: the replica then takes the end of the millisecond of replicated time. A script's time is past
 //! that only if some node's clock is ahead of the leader's, and then all gateways follow that clock. Replicas may therefore differ in it,

@@ -1,4 +1,4 @@
-//! Tells the wait queues of blocking commands (`cluster/serving/blocking/blocked_clients.rs`) whether a key has something for them, and the
+//! Tells the wait queues of blocking commands (`cluster/data_plane/blocking/blocked_clients.rs`) whether a key has something for them, and the
 //! leader which writes would take that away ([`Preview`]).
 
 use std::collections::{BTreeMap, BTreeSet};

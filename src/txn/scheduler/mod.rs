@@ -1,5 +1,5 @@
 //! Decides which jobs of a node run together and when ([`Scheduler`]), what their commit consists of ([`Commit`]), and what becomes of each
-//! job afterwards ([`Job::after`]). `cluster/serving/execute/` does the I/O.
+//! job afterwards ([`Job::after`]). `cluster/data_plane/executor/` does the I/O.
 //!
 //! ```text
 //!  Job ─▶ one queue ─keys are free, and the lane has room─▶ batch ─▶ Commit ─▶ Tried ─▶ Next ─┬─ answer
@@ -34,7 +34,7 @@
 //! **One job's failure isn't another's.** If a shared commit is refused, the cause may be any of its jobs, so they run again, in the end
 //! alone. Even the error of a strict job with a plan isn't its answer yet: it may be due to earlier jobs' writes, which were dropped. Only
 //! an unknown outcome is passed on to all jobs in the commit. A job whose `WATCH` has failed is mostly found before it spoils a batch
-//! (`cluster/serving/execute/conflicts.rs`).
+//! (`cluster/data_plane/executor/conflicts.rs`).
 //!
 //! # What only affects speed
 //!
@@ -43,7 +43,7 @@
 //! hashes, and a slow batch can be released while it still runs. Jobs that will wait for a turn ([`Job::needs_turn`]) have other hashes for
 //! the same keys, so they hold up only each other.
 //!
-//! Not here: any order among the batches of different nodes. `cluster/serving/execute/batches/` keeps those from starving each other.
+//! Not here: any order among the batches of different nodes. `cluster/data_plane/executor/batches/` keeps those from starving each other.
 
 mod commit;
 mod job;

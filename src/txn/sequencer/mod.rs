@@ -12,7 +12,7 @@
 //! | `Turn` | a plain write | transactions that take turns on its keys | a second, or what a reservation has asked for | `turns.rs` |
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
 //! | `BlockedClient` | a plain write | the clients whose elements it would take | 200 looks | `precedence.rs` |
-//! | `Memory` | a write that needs some | evictions | as long as they make progress | `cluster/serving/memory/admission.rs` |
+//! | `Memory` | a write that needs some | evictions | as long as they make progress | `cluster/data_plane/memory/admission.rs` |
 //! | `Piggyback` | a follow-up, for which no client waits | another request, whose entry it can share | 10 ms | below |
 //!
 //! Joined writes of several clients ([`Yield::Joined`]) wait only for memory. Other holds make them fail, and they come again one by one.

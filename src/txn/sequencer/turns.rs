@@ -6,7 +6,7 @@
 //!
 //! A turn gets all its keys of this shard at once, and gateways ask shards in ascending order, so turns form no cycle. Only plain writes
 //! are held. A commit with conditions may be the holder's own, and a prepare may have locks on another shard for which the holder waits.
-//! So the gateways of those take turns themselves (`cluster/serving/execute/turns.rs`).
+//! So the gateways of those take turns themselves (`cluster/data_plane/executor/turns.rs`).
 //!
 //! A *reservation* is a turn that doesn't queue. It is for a batch that has lost against plain writes, which may need many shards and asks
 //! them all at once. It ends with the next commit that depends on its keys.

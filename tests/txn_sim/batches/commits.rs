@@ -1,4 +1,4 @@
-//! How a gateway reads, commits work, and settles numbers, like `src/cluster/serving/execute/shards/writer.rs` and `unanswered.rs`.
+//! How a gateway reads, commits work, and settles numbers, like `src/cluster/data_plane/executor/shards/writer.rs` and `unanswered.rs`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -51,7 +51,7 @@ struct Record {
     answer: Option<(Result<Outcome>, u64)>,
 }
 
-/// The messages of commits, in the order in which the product publishes them (`src/cluster/serving/pubsub/mod.rs`).
+/// The messages of commits, in the order in which the product publishes them (`src/cluster/data_plane/pubsub/mod.rs`).
 #[derive(Default)]
 pub struct Messages {
     /// What came with the votes of each attempt. `None`: it is published.

@@ -1,4 +1,4 @@
-//! The leaders of the coordinator groups, which perform the effects of the real coordinator like `src/cluster/serving/commit/driver.rs`.
+//! The leaders of the coordinator groups, which perform the effects of the real coordinator like `src/cluster/data_plane/commit/driver.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -182,7 +182,7 @@ impl World {
         })
     }
 
-    /// Ends what has waited at a shard for too long, like `src/cluster/serving/commit/recovery.rs`.
+    /// Ends what has waited at a shard for too long, like `src/cluster/data_plane/commit/recovery.rs`.
     pub fn recover(self: &Rc<Self>, id: GroupId) {
         let group = self.group(id);
         let shard = group.machine.as_shard().expect("a shard's log");

@@ -1,5 +1,5 @@
 //! The commands that answer otherwise at the port for clients in cluster mode: `CLUSTER`, `READONLY`, `READWRITE`, `ASKING`, `ROLE` and
-//! `INFO`. The shape of the replies is Redis 7.0's; `cluster/operating/map/topology.rs` decides who is a master. `share` has the
+//! `INFO`. The shape of the replies is Redis 7.0's; `cluster/control_plane/map/topology.rs` decides who is a master. `share` has the
 //! commands on all keys, and keyspace events.
 
 mod keys;

@@ -1,4 +1,4 @@
-//! Which nodes a client of Sentinel may get as its master, and the message when that one is gone. `cluster/operating/sentinel.rs` chooses among them.
+//! Which nodes a client of Sentinel may get as its master, and the message when that one is gone. `cluster/control_plane/sentinel.rs` chooses among them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};

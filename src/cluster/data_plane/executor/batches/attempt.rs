@@ -1,0 +1,367 @@
+//! Runs one batch of the scheduler, and commits it as one transaction.
+//!
+//! ```text
+//!  jobs with plans ──────────────────────────────────────────────┬─▶ Commit ─▶ check, one log entry, or two-phase commit
+//!  computed jobs ─▶ read the keys ─▶ run one after another here ─┘
+//! ```
+//!
+//! Nobody is answered before the commit, readers included: the values may have been old, and they may have seen what others of the batch
+//! have written.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::reserving::Reservations;
+use super::timing::{Timing, lead_for};
+use super::turns::GroupTurns;
+use crate::data_plane::blocking::contention::Contention;
+use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
+use crate::data_plane::executor::computed::run::{Done, Results};
+use crate::data_plane::executor::computed::runner::Runner;
+use crate::data_plane::executor::context::Context;
+use crate::data_plane::executor::planner::Planner;
+use crate::data_plane::executor::shards::Ran;
+use crate::data_plane::executor::shards::options::WriteOptions;
+use crate::data_plane::executor::shards::plans::Plans;
+use crate::data_plane::executor::shards::records::Records;
+use crate::data_plane::executor::shards::writer::Writer;
+use crate::data_plane::executor::time::ClusterTime;
+use crate::data_plane::executor::time_limit::TimeLimit;
+use crate::data_plane::executor::turns::{KeyTurns, Turn};
+use crate::data_plane::jobs::Scheduled;
+use crate::data_plane::memory::Memory;
+use crate::data_plane::tracking::{self, Authors};
+use crate::rpc::router::Router;
+use quorate_base::limits::TIMED_EARLY_MS;
+use quorate_base::{Error, Millis, Reply, Result, RetryReason};
+use quorate_machine::{Condition, Mode};
+use quorate_script::Left;
+use quorate_txn::{Commit, Job, Next, Outcome, Protocol, Route, Tried, Used, Work};
+
+/// Most bytes of replies from one shard to jobs with plans that are committed together.
+const VOTE_BYTES_MAX: u64 = 2 << 20;
+
+type Batch = [Box<Scheduled>];
+type Replies = BTreeMap<u16, Vec<Reply>>;
+
+fn keys_of<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Bytes> {
+    let keys: BTreeSet<&Bytes> = jobs.flat_map(|job| &job.keys).collect();
+    keys.into_iter().cloned().collect()
+}
+
+fn yields(job: &Job) -> bool {
+    job.request.yields_after(job.conflicts)
+}
+
+pub(crate) struct Attempts {
+    pub router: Router,
+    pub memory: Memory,
+    pub contention: Arc<Contention>,
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub writer: Arc<Writer>,
+    pub records: Arc<Records>,
+    pub plans: Arc<Plans>,
+    pub fetcher: Arc<Fetcher>,
+    pub runner: Arc<Runner>,
+    pub turns: Arc<GroupTurns>,
+    pub key_turns: Arc<KeyTurns>,
+    pub reservations: Arc<Reservations>,
+    pub timing: Arc<Timing>,
+}
+
+impl Attempts {
+    /// Returns what to do with each job.
+    pub(crate) async fn attempt(&self, context: &Context, batch: &mut Batch) -> Vec<Next> {
+        let has_plans = batch.iter().any(|one| one.job.plan.is_some());
+        // Otherwise they would keep changing the keys of scripts.
+        let _turn = if has_plans && !self.contention.is_over() {
+            let jobs = batch.iter().map(|one| &one.job);
+            let written = keys_of(jobs.filter(|job| !job.request.only_reads()));
+            Some(Box::pin(self.turns.take_turn(context, batch, &written)).await)
+        } else {
+            None
+        };
+        let _key_turn = if has_plans {
+            self.take_key_turn(context, batch).await
+        } else {
+            None
+        };
+        let tried = match batch {
+            [one] if has_plans => {
+                let asked = WriteOptions::of(&one.job.request, &mut TimeLimit::new(&self.planner, context));
+                Ok(vec![
+                    Box::pin(self.plans.attempt_plan(&mut one.job, Route::Commit, &asked)).await,
+                ])
+            }
+            _ if has_plans => Box::pin(self.merge(context, batch)).await,
+            _ => Box::pin(self.compute(context, batch)).await,
+        };
+        let tried = tried.unwrap_or_else(|all| vec![all; batch.len()]);
+        let now = Instant::now();
+        let each = batch.iter_mut().zip(tried);
+        each.map(|(one, tried)| one.job.after(tried, now >= one.deadline))
+            .collect()
+    }
+
+    /// To be called after the turn of the batch's group, so that all batches wait for the two in the same order.
+    async fn take_key_turn(&self, context: &Context, batch: &Batch) -> Option<Turn> {
+        if !batch.iter().any(|one| one.job.needs_turn) {
+            return None;
+        }
+        let jobs: Vec<_> = batch.iter().map(|one| (&one.job, one.arrived)).collect();
+        Box::pin(self.key_turns.take_for(context, &jobs)).await
+    }
+
+    /// Commits jobs that have plans. An error concerns all of them.
+    async fn merge(&self, context: &Context, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
+        let mut commit = Commit::of_plans(batch.iter_mut().map(|one| &mut one.job));
+        Planner::limit_replies(&mut commit.work, VOTE_BYTES_MAX);
+        if batch.iter().any(|one| yields(&one.job)) {
+            self.planner.offer_to_yield(&mut commit.work, BTreeMap::new());
+        }
+        let authors = Authors::of(batch.iter().map(|one| {
+            (
+                one.client.as_ref(),
+                tracking::keys_written(&one.job.request.commands),
+            )
+        }));
+        let mut replies = match self.commit(context, &authors, &commit).await {
+            Ok(Ran::Failed(shard, failed)) => return Ok(commit.after_failure(shard, &failed)),
+            ran => replies_of(ran)?,
+        };
+        let plans = batch.iter().filter_map(|one| one.job.plan.as_ref());
+        let own = plans
+            .enumerate()
+            .map(|(at, plan)| plan.merge(&commit.take_share(at, &mut replies)));
+        Ok(own.map(|own| Tried::Ended(Outcome::Replies(own))).collect())
+    }
+
+    /// Runs jobs here, and commits their effects if nothing that they have read has changed.
+    async fn compute(&self, context: &Context, batch: &mut Batch) -> std::result::Result<Vec<Tried>, Tried> {
+        if let [one] = batch
+            && one.job.has_own_txn
+            && let Some(recalled) = Box::pin(self.records.recall(&one.job, one.deadline))
+                .await
+                .transpose()
+        {
+            return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
+        }
+        let keys = keys_of(batch.iter().map(|one| &one.job));
+        let _all = self.turns.take_turn_on_all_keys(context, batch).await;
+        let (turn, fresh) = self.turns.take_turn(context, batch, &keys).await;
+        let mut key_turn = self.take_key_turn(context, batch).await;
+        let fresh = if key_turn.is_some() { Fresh::Newest } else { fresh };
+        // Reserves only with the turn: the commit of a batch ahead of this one would end the reservation.
+        let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
+        let _reserved = match wanted.max_by_key(|(_, took)| *took) {
+            Some((touched, took)) => Box::pin(self.reservations.reserve(context, &touched, took)).await,
+            None => None,
+        };
+        let began = Instant::now();
+        let lead = batch.iter_mut().filter_map(|one| one.lead.take()).max();
+        let at = lead.map(|lead| self.time.now() + lead.as_millis() as Millis);
+        let mut results =
+            self.runner
+                .run(context, batch, &keys, fresh, at)
+                .await
+                .map_err(|error| match error {
+                    Error::Unavailable(_) => Tried::Late(error),
+                    error => Tried::Error(error),
+                })?;
+        self.note_found(batch, &results).await;
+        let took = began.elapsed();
+        // Without a condition, the leader would take the commit for a plain write, which waits for the end of the turn.
+        key_turn.take_if(|_| results.touched.conditions.is_empty());
+        let committed = self.commit_run(context, batch, &mut results).await;
+        drop(key_turn);
+        tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
+        if matches!(committed, Err(Tried::Changed)) {
+            Box::pin(self.learn(context, batch, &mut results, (began, took), lead, turn.is_some())).await;
+        }
+        drop(turn);
+        let unknown = match committed {
+            Ok(recorded) => {
+                if let Some(outcome) = recorded {
+                    return Ok(vec![Tried::Ended(outcome)]);
+                }
+                None
+            }
+            // Each job is judged by itself, since one that has failed has no part in the commit.
+            Err(Tried::Error(error)) if !error.is_definite() => Some(error),
+            Err(all) => return Err(all),
+        };
+        let each = batch.iter().zip(results.done);
+        Ok(each
+            .map(|(one, (done, _))| self.tried(&one.job, done, unknown.as_ref()))
+            .collect())
+    }
+
+    /// Prepares the next try of a batch whose keys have changed. It `began` then, and its run `took` so long.
+    async fn learn(
+        &self,
+        context: &Context,
+        batch: &mut Batch,
+        results: &mut Results,
+        (began, took): (Instant, Duration),
+        lead: Option<Duration>,
+        had_turn: bool,
+    ) {
+        let waited = lead.unwrap_or_default().saturating_sub(took);
+        let needs = lead.max(Some(lead_for(began.elapsed().saturating_sub(waited))));
+        let took = self
+            .timing
+            .time_next_try(batch, results.next_expiry, needs)
+            .unwrap_or(took);
+        let touched = std::mem::take(&mut results.touched.conditions);
+        self.turns
+            .learn_from_conflict(context, batch, touched, took, had_turn)
+            .await;
+    }
+
+    /// Lets the next run read the keys that scripts have found together with the others, and registers them for tracking clients.
+    async fn note_found(&self, batch: &mut Batch, results: &Results) {
+        for (one, (_, found)) in batch.iter_mut().zip(&results.done) {
+            one.job.keys.extend(found.iter().cloned());
+            // The commit checks their versions after this, so no write is missed that came before the registration.
+            if let Some(client) = one
+                .client
+                .as_ref()
+                .filter(|client| client.reads && !found.is_empty())
+            {
+                Box::pin(
+                    client
+                        .tracking
+                        .remember(client.id, found, &self.planner.ring(), &self.router),
+                )
+                .await;
+            }
+        }
+    }
+
+    /// `unknown` is the error of a commit whose outcome isn't known. It is only about the jobs whose effects that has.
+    fn tried(&self, job: &Job, done: Done, unknown: Option<&Error>) -> Tried {
+        let failed = |why: &str| Tried::Failed(Error::Invalid(format!("{why}; nothing has happened")));
+        match done {
+            Done::Ran(ran) => Tried::of_run(ran, unknown),
+            Done::Waits => Tried::Skipped,
+            Done::Left(Left::NeedsAll) => Tried::NeedsAll,
+            Done::Left(Left::Limit(why)) if job.is_alone => failed(why),
+            Done::Left(Left::Memory(Some(bytes))) if job.is_alone => {
+                self.memory.make_room_for(bytes);
+                Tried::Error(Error::Again(RetryReason::Evicting))
+            }
+            Done::Left(Left::Memory(None)) if job.is_alone => Tried::Failed(Error::OutOfMemory),
+            Done::Left(_) => Tried::Unfinished,
+            Done::Killed => Tried::Failed(self.runner.killed()),
+        }
+    }
+
+    /// Commits a run, and keeps its values for the next one. Returns the recorded outcome if the transaction has the job's own number.
+    async fn commit_run(
+        &self,
+        context: &Context,
+        batch: &Batch,
+        results: &mut Results,
+    ) -> std::result::Result<Option<Outcome>, Tried> {
+        let ran = batch
+            .iter()
+            .zip(&results.done)
+            .filter_map(|(one, (done, _))| match done {
+                Done::Ran(ran) => Some((&one.job, ran)),
+                _ => None,
+            });
+        let ran: Vec<_> = ran.collect();
+        // A killed script ends with its error, instead of running again on newer values.
+        if results.is_outdated && !matches!(results.done[..], [(Done::Killed, _)]) {
+            return Err(Tried::Changed);
+        }
+        if ran.is_empty() {
+            return Ok(None);
+        }
+        let commands = std::mem::take(&mut results.commands);
+        let used: Used = std::mem::take(&mut results.used);
+        let plan = |commands: &[_], conditions: &[_]| self.planner.plan_for(commands, conditions);
+        let commit = Commit::of_run(
+            &ran,
+            commands,
+            &results.transactions,
+            &results.touched,
+            &used,
+            plan,
+        );
+        let mut commit = commit.ok_or(Tried::Error(Error::Again(RetryReason::Moved)))?;
+        if batch.iter().any(|one| yields(&one.job)) {
+            self.planner
+                .offer_to_yield(&mut commit.work, std::mem::take(&mut results.peaks));
+        }
+        let at = results.touched.conditions.iter().find_map(Condition::at);
+        self.time
+            .wait_until(at.map(|at| at.saturating_sub(TIMED_EARLY_MS)))
+            .await;
+        let each = batch.iter().zip(&results.done);
+        let authors = Authors::of(each.map(|(one, (done, _))| (one.client.as_ref(), done.written())));
+        let (recent, committed) = (
+            &self.fetcher.recent,
+            replies_of(self.commit(context, &authors, &commit).await),
+        );
+        let forget = |_: &Tried| recent.forget(results.touched.conditions.iter().filter_map(Condition::key));
+        let mut replies = committed.inspect_err(forget)?;
+        // A script may reply that time. It has not come yet if no shard took part, or if their clocks are ahead.
+        self.time.wait_until(at.map(|at| at + 1)).await;
+        match commit.stamps(&mut replies) {
+            Some(stamps) => recent.note(used.stamped(&stamps)),
+            None => recent.forget(used.written()),
+        }
+        let is_own = matches!(commit.protocol(), Protocol::Own(..));
+        Ok(is_own.then(|| self.records.recorded(&replies, ran[0].0)))
+    }
+
+    /// Sends a commit to its groups.
+    async fn commit(&self, context: &Context, authors: &Authors, commit: &Commit) -> Result<Ran> {
+        Work::check_size(commit.work.values())?;
+        let commands = commit.work.values().flat_map(|work| &work.commands);
+        let options = WriteOptions::new(
+            commands,
+            Mode::Together,
+            &mut TimeLimit::new(&self.planner, context),
+        );
+        let authors = Some(authors).filter(|authors| !authors.is_empty());
+        let asked = |id| WriteOptions {
+            authors,
+            id,
+            ..options
+        };
+        match commit.protocol() {
+            Protocol::Check => {
+                let of = |holds| {
+                    if holds {
+                        Ran::Replies(Replies::new())
+                    } else {
+                        Ran::Conflict
+                    }
+                };
+                self.plans.hold(context, &commit.conditions).await.map(of)
+            }
+            Protocol::Write => self.writer.write_only(&commit.work, &asked(None)).await,
+            Protocol::Shared(_) => self.writer.transact(commit, &asked(None)).await,
+            Protocol::Own(id, below) => self.writer.transact(commit, &asked(Some((id, below)))).await,
+        }
+    }
+}
+
+/// The replies of the shards to a commit, or the result of all its jobs.
+fn replies_of(ran: Result<Ran>) -> std::result::Result<Replies, Tried> {
+    match ran.map_err(Tried::Error)? {
+        Ran::Replies(replies) => Ok(replies),
+        Ran::Conflict => Err(Tried::Changed),
+        Ran::Failed(_, failed) => Err(Tried::Error(Error::Invalid(match failed.reply {
+            Reply::Error(why) => why.trim_start_matches("ERR ").into(),
+            other => format!("a shard has refused the commit with {other:?}"),
+        }))),
+    }
+}

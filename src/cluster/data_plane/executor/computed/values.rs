@@ -1,0 +1,388 @@
+//! The values for commands that run at the gateway: those of the keys that they name are read before the run, those of keys that scripts
+//! find are read on the way ([`Outside`]).
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+
+use bytes::Bytes;
+use tokio::runtime::Handle;
+use tokio::time::Instant;
+
+use super::fetcher::{ByKey, Fetched, Fetcher, Fresh, as_of, soonest};
+use super::validating::ReadSet;
+use crate::data_plane::executor::context::Context;
+use crate::data_plane::executor::planner::Planner;
+use crate::data_plane::executor::time::{ClusterTime, TOLERANCE_MS};
+use crate::data_plane::pubsub::PubSub;
+use crate::rpc::router::Router;
+use quorate_base::slot::SLOTS;
+use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
+use quorate_host::{BoxFuture, is_simulated};
+use quorate_machine::{ChannelMessage, Condition, Held};
+use quorate_ring::Ring;
+use quorate_script::Outside;
+
+/// Only runs with a thread of their own get larger values.
+pub(crate) const SMALL_BYTES: usize = 32 << 10;
+
+/// Answers a command about the server, such as `INFO`, that a script has called.
+type AskServer = Box<dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sync>;
+
+/// What a running script can reach.
+pub(crate) struct Surroundings {
+    router: Router,
+    pubsub: PubSub,
+    planner: Arc<Planner>,
+    time: Arc<ClusterTime>,
+    fetcher: Arc<Fetcher>,
+    /// Set when the node begins to serve clients.
+    pub server_commands: OnceLock<AskServer>,
+}
+
+impl Surroundings {
+    pub(crate) fn new(
+        router: Router,
+        pubsub: PubSub,
+        planner: Arc<Planner>,
+        time: Arc<ClusterTime>,
+        fetcher: Arc<Fetcher>,
+    ) -> Surroundings {
+        Surroundings {
+            server_commands: OnceLock::default(),
+            router,
+            pubsub,
+            planner,
+            time,
+            fetcher,
+        }
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Values {
+    around: Arc<Surroundings>,
+    runtime: Handle,
+    /// For reads during the run. `None`: each has the usual timeout.
+    pub deadline: Option<Instant>,
+    /// The time at which the commands run.
+    pub now: Millis,
+    /// See `ClusterTime::lag_of`, for the keys so far.
+    lag: Cell<Option<Millis>>,
+    /// Whether `now` is still to come, and the commit has to be at it.
+    pub is_timed: bool,
+    /// See [`Values::given`].
+    pub are_given: bool,
+    /// When the first of the keys or fields that were needed expires.
+    next_expiry: Cell<Option<Millis>>,
+    /// Values that no command has needed yet.
+    ready: RefCell<ByKey>,
+    /// The conditions of all values that were needed.
+    pub read: Arc<ReadSet>,
+    /// Keys that were not read before the run.
+    found: RefCell<Vec<Bytes>>,
+    /// Whether the values of a key could not be read in time. No further leader is asked then.
+    failed: Cell<bool>,
+    /// False if the run is in a thread that serves clients. It can't wait there, and must not get large values.
+    has_thread: bool,
+    /// Whether a script has waited or got a large value, or would have.
+    is_heavy: Cell<bool>,
+    /// The time that the running script has seen, and the latest one that any has.
+    script_time: Cell<Option<Micros>>,
+    latest_time: Cell<Option<Micros>>,
+    /// See [`Outside::first_shards`]. A script may call `SCAN` many times.
+    first_shards: OnceCell<Arc<[u16]>>,
+}
+
+impl Values {
+    /// Reads the values of `keys`, with `fresh` as for `Fetcher::fetch`. Further ones can be read until `deadline`. With `at`, the
+    /// commands see the keys as they will be at that time, and their commit is valid only then.
+    ///
+    /// # Errors
+    /// As for `Fetcher::fetch`.
+    pub(crate) async fn read(
+        around: &Arc<Surroundings>,
+        context: &Context,
+        keys: &[Bytes],
+        fresh: Fresh,
+        at: Option<Millis>,
+        deadline: Instant,
+    ) -> Result<Values> {
+        let ready = around.fetcher.fetch(context, keys, fresh, deadline).await?;
+        around.time.sure().await;
+        Ok(Values {
+            lag: Cell::new(if at.is_some() {
+                Some(0)
+            } else {
+                around.time.lag_of(keys)
+            }),
+            is_timed: at.is_some(),
+            are_given: false,
+            deadline: Some(deadline),
+            ..Values::given(around, ready, at.unwrap_or_default(), None)
+        })
+    }
+
+    /// For a command of an interactive transaction. Its run reads no further keys, and is not committed by itself. `script_time` is the one
+    /// that an earlier run of it has seen.
+    pub(crate) fn given(
+        around: &Arc<Surroundings>,
+        ready: ByKey,
+        now: Millis,
+        script_time: Option<Micros>,
+    ) -> Values {
+        Values {
+            lag: Cell::new(Some(0)),
+            now,
+            is_timed: false,
+            are_given: true,
+            next_expiry: Cell::default(),
+            around: Arc::clone(around),
+            runtime: Handle::current(),
+            deadline: None,
+            ready: RefCell::new(ready),
+            read: Arc::default(),
+            found: RefCell::default(),
+            failed: Cell::default(),
+            has_thread: true,
+            is_heavy: Cell::default(),
+            script_time: Cell::new(script_time),
+            latest_time: Cell::default(),
+            first_shards: OnceCell::new(),
+        }
+    }
+
+    /// Sets the time of a run that isn't timed. To be called when it begins, since it may have waited long for a thread. The time is before
+    /// the earliest expiry among the values, since the shards have reported them as not expired. `expiry_of_all` is that of a run on all
+    /// keys.
+    pub(crate) fn begin(&mut self, expiry_of_all: Option<Millis>) {
+        if self.is_timed || self.are_given && mutant::is(Mutant::DraftTimeStandsStill) {
+            return;
+        }
+        // This also advances the clock from which scripts get their `TIME`.
+        let precise = self.around.time.precise_now();
+        if self.are_given {
+            return;
+        }
+        // What `TIME` replies may be further ahead, after a script on a node with a wrong clock.
+        let now = (precise / 1000).min(self.around.time.now());
+        let now = now.saturating_sub(self.lag.get().unwrap_or(0));
+        let expiries = self
+            .ready
+            .get_mut()
+            .values()
+            .filter_map(|(held, _)| soonest(held));
+        self.now = expiries
+            .chain(expiry_of_all)
+            .fold(now, |now, at| now.min(at.saturating_sub(1)));
+    }
+
+    /// Whether the run would have another time if it had begun with these keys, which a script has found.
+    fn needs_other_time(&self, keys: &[Bytes]) -> bool {
+        match self.lag.get() {
+            Some(0) => false,
+            Some(used) => self
+                .around
+                .time
+                .lag_of(keys)
+                .is_some_and(|lag| lag + TOLERANCE_MS < used),
+            None => {
+                self.lag
+                    .set(self.around.time.lag_of(keys).filter(|&lag| lag == 0));
+                self.lag.get().is_none()
+            }
+        }
+    }
+
+    /// A copy for a run without a thread of its own. `None` if a value is large.
+    pub(crate) fn without_thread(&self) -> Option<Values> {
+        let are_small = self.ready.borrow().values().all(|(held, _)| is_small(held));
+        are_small.then(|| Values {
+            has_thread: false,
+            read: Arc::default(),
+            ..self.clone()
+        })
+    }
+
+    /// Whether a script has needed a thread of its own since the last call.
+    pub(crate) fn take_heavy(&self) -> bool {
+        self.is_heavy.take()
+    }
+
+    /// Notes that the script needs a thread of its own. Returns whether it has one. A simulation has only one thread, which can't wait.
+    fn may_wait(&self) -> bool {
+        self.is_heavy.set(true);
+        self.has_thread && !is_simulated()
+    }
+
+    pub(crate) fn ring(&self) -> Arc<Ring> {
+        self.around.planner.ring()
+    }
+
+    /// The keys that were found since the last call.
+    pub(crate) fn take_found(&self) -> Vec<Bytes> {
+        self.found.take()
+    }
+
+    /// Lets the next script see a later time.
+    pub(crate) fn end_script(&self) {
+        self.script_time.set(None);
+    }
+
+    /// The latest time that a script has seen.
+    pub(crate) fn latest_time(&self) -> Option<Micros> {
+        self.latest_time.get()
+    }
+
+    /// Whether one of these keys, which were just read, may have been written by a script with a later time than the running one has seen.
+    fn may_be_later(&self, keys: &[Bytes]) -> bool {
+        let ready = self.ready.borrow();
+        let exists = |key| ready.get(key).is_some_and(|(held, _)| held.is_some());
+        let is_past = |time| self.around.time.hybrid.has_observed(time);
+        self.script_time.get().is_some_and(is_past) && keys.iter().any(exists)
+    }
+
+    /// Whether the run must not be committed: its values have changed, or it is timed and a script may have seen a later time than that of
+    /// its keys.
+    pub(crate) fn is_outdated(&self) -> bool {
+        self.read.is_outdated.load(Ordering::Relaxed)
+            || self.is_timed && self.latest_time().is_some() && self.around.time.now() > self.now
+    }
+
+    pub(crate) fn next_expiry(&self) -> Option<Millis> {
+        self.next_expiry.get()
+    }
+
+    /// The conditions under which the run is valid.
+    pub(crate) fn into_touched(self) -> Vec<Condition> {
+        let mut touched = std::mem::take(&mut *self.read.conditions.lock());
+        touched.extend(self.is_timed.then_some(Condition::At(self.now)));
+        touched
+    }
+
+    /// Notes when a key or a field of it expires. A timed run takes it for absent if that is before its commit.
+    fn with_expiry(&self, key: &Bytes, fetched: Fetched) -> Fetched {
+        let Some(first) = soonest(&fetched.0) else {
+            return fetched;
+        };
+        self.next_expiry
+            .update(|next| Some(next.map_or(first, |next| next.min(first))));
+        if !self.is_timed || first > self.now {
+            return fetched;
+        }
+        let (key, held) = (key.clone(), as_of(fetched.0, self.now));
+        let condition = match &held {
+            Some((value, expires)) => Condition::digest(key, value.view(), *expires),
+            None => Condition::Key { key, version: 0 },
+        };
+        (held, condition)
+    }
+
+    /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
+    fn read_now(&self, keys: &[Bytes]) -> Option<()> {
+        if self.are_given {
+            return None;
+        }
+        let mut ready = self.ready.borrow_mut();
+        let rest = self.around.fetcher.fetch_here(keys, Fresh::Found, &mut ready);
+        if rest.is_empty() {
+            return Some(());
+        }
+        let deadline = self
+            .deadline
+            .unwrap_or_else(|| Instant::now() + self.around.planner.request_timeout());
+        // The time of these reads counts as that of the script.
+        let context = Context::default();
+        let read = self
+            .around
+            .fetcher
+            .fetch_rest(&context, rest, deadline, &mut ready);
+        self.failed
+            .update(|failed| failed || !self.may_wait() || self.runtime.block_on(read).is_err());
+        (!self.failed.get()).then_some(())
+    }
+}
+
+impl Outside for Values {
+    fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>> {
+        let is_missing = |key: &&Bytes| !self.ready.borrow().contains_key(*key);
+        let mut found = self.found.borrow_mut();
+        let before = found.len();
+        found.extend(keys.iter().filter(is_missing).cloned());
+        if let missing @ [_, ..] = &found[before..] {
+            self.read_now(missing)?;
+            if self.may_be_later(missing) || self.needs_other_time(missing) {
+                // The next run reads them before it looks at the time.
+                return None;
+            }
+        }
+        let mut ready = self.ready.borrow_mut();
+        let mut all = Vec::with_capacity(keys.len());
+        let mut first_places: BTreeMap<&Bytes, usize> = BTreeMap::new();
+        for key in keys {
+            // A key that is named twice has no condition of its own the second time.
+            let Some((held, condition)) = ready.remove(key).map(|one| self.with_expiry(key, one)) else {
+                if first_places.is_empty() {
+                    for (at, key) in keys.iter().enumerate() {
+                        first_places.entry(key).or_insert(at);
+                    }
+                }
+                let again = *first_places.get(key)?;
+                all.push(all.get(again).cloned()?);
+                continue;
+            };
+            if soonest(&held).is_some_and(|at| at <= self.now) {
+                // The run would take it for expired, and its shard doesn't yet. The next run has an earlier time.
+                return None;
+            }
+            if !is_small(&held) {
+                self.is_heavy.set(true);
+                self.has_thread.then_some(())?;
+            }
+            self.read.conditions.lock().push(condition);
+            all.push(held);
+        }
+        Some(all)
+    }
+
+    fn time(&self) -> Micros {
+        // The node's other scripts must not see the time of a timed run before it has come.
+        let next = || match self.latest_time.get() {
+            _ if !self.is_timed => self.around.time.hybrid.next(),
+            Some(latest) => latest + 1,
+            None => self.around.time.hybrid.next().max(self.now * 1000),
+        };
+        let time = self.script_time.get().unwrap_or_else(next);
+        self.script_time.set(Some(time));
+        self.latest_time.set(Some(time));
+        time
+    }
+
+    fn first_shards(&self) -> Arc<[u16]> {
+        let ring = self.around.planner.first_ring();
+        let all = || (0..SLOTS).map(|slot| ring.shard_of_slot(slot)).collect();
+        Arc::clone(self.first_shards.get_or_init(all))
+    }
+
+    fn subscribers(&self, message: &ChannelMessage) -> u64 {
+        let (known, unknown) = self.around.pubsub.known_subscribers(message, &self.around.router);
+        if unknown.is_empty() || !self.may_wait() {
+            return known;
+        }
+        self.runtime
+            .block_on(self.around.pubsub.subscribers(message, &self.around.router))
+    }
+
+    fn ask_server(&self, request: Vec<Bytes>) -> Reply {
+        match self.around.server_commands.get() {
+            Some(answer) if self.may_wait() => self.runtime.block_on(answer(request)),
+            _ => Reply::err("TRYAGAIN this node can't answer a script's questions about the server yet"),
+        }
+    }
+}
+
+fn is_small(held: &Held) -> bool {
+    held.as_ref()
+        .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
+}

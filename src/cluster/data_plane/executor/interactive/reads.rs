@@ -1,0 +1,195 @@
+//! Reads further keys for an interactive transaction, so that it only ever sees values that have existed together.
+//!
+//! ```text
+//!  linearizable read ─▶ were they so at the draft's moment? ─┬─ yes ─▶ done
+//!                                                            └─ no ──▶ do all its keys hold now? ─┬─ yes ─▶ now is its moment
+//!                                                                                                 ├─ only new ones fail ─▶ again
+//!                                                                                                 └─ no ──▶ conflict
+//! ```
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::Failure;
+use super::draft::{Draft, weight_of};
+use super::moment::Moment;
+use crate::data_plane::executor::computed::fetcher::{ByKey, Fetcher};
+use crate::data_plane::executor::context::Context;
+use crate::data_plane::executor::planner::Planner;
+use crate::data_plane::executor::shards::plans::Plans;
+use crate::data_plane::executor::shards::reader::Reader;
+use crate::data_plane::executor::shards::versions::versions;
+use crate::data_plane::executor::time::ClusterTime;
+use crate::data_plane::executor::time_limit::TimeLimit;
+use quorate_base::limits::SMALL_VALUES_BYTES;
+use quorate_base::{Mutant, Result, RetryReason, mutant};
+use quorate_machine::Condition;
+use quorate_txn::{Driver, Job, Next, Outcome, Tried, serve};
+
+/// How often keys are read that change again before they are checked. After that, they count as a conflict, which leads to turns.
+const TRIES: usize = 3;
+
+pub(crate) struct DraftReads {
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub reader: Arc<Reader>,
+    pub plans: Arc<Plans>,
+    pub fetcher: Arc<Fetcher>,
+}
+
+impl DraftReads {
+    /// Adds keys that the draft doesn't have yet. Returns their versions.
+    pub(super) async fn read(
+        &self,
+        context: &Context,
+        draft: &mut Draft,
+        keys: &[Bytes],
+    ) -> std::result::Result<Vec<Condition>, Failure> {
+        let (router, is_first) = (&self.planner.router, draft.uses() == 0);
+        if is_first {
+            draft.moment = Moment::now(router);
+        }
+        let mut tries = 0;
+        loop {
+            let fetched = self.fetch(context, keys).await?;
+            let found = keys.iter().filter_map(|key| Some(fetched.get(key)?.1.clone()));
+            let found: Vec<Condition> = found.collect();
+            let now = self.time.now();
+            let is_seen = |(key, found)| draft.moment.has_seen(router, key, found, now);
+            // A single read has a moment of its own.
+            let is_consistent = is_first && keys.len() == 1
+                || keys.iter().zip(&found).all(is_seen)
+                || mutant::is(Mutant::DraftsUnvalidated);
+            let changed = if is_consistent {
+                None
+            } else {
+                Box::pin(self.advance(context, draft, &found)).await?
+            };
+            tries += 1;
+            match changed {
+                Some(key) if draft.has(&key) || tries >= TRIES => return Err(Failure::Conflict(key)),
+                Some(_) => {}
+                None => {
+                    self.add(draft, fetched);
+                    return Ok(found);
+                }
+            }
+        }
+    }
+
+    /// Whether the condition of a check holds now. If so, that is the draft's new moment.
+    pub(super) async fn check(
+        &self,
+        context: &Context,
+        draft: &mut Draft,
+        required: Condition,
+    ) -> std::result::Result<bool, Failure> {
+        let (moment, required) = (Moment::now(&self.planner.router), [required]);
+        // By itself first: like the keys, it must have held before the moment at which all are found to hold.
+        if !self.plans.hold(context, &required).await? {
+            return Ok(false);
+        }
+        if draft.uses() == 0 {
+            draft.moment = moment;
+        } else if let Some(key) = self.advance(context, draft, &required).await? {
+            return Err(Failure::Conflict(key));
+        }
+        Ok(true)
+    }
+
+    fn add(&self, draft: &mut Draft, fetched: ByKey) {
+        for (key, fetched) in fetched {
+            let mut bytes = weight_of(&fetched.0);
+            let is_string = fetched
+                .0
+                .as_ref()
+                .is_some_and(|(value, _)| value.view().type_name() == "string");
+            if bytes > SMALL_VALUES_BYTES as usize && !is_string && self.planner.has_replica_of(&key) {
+                // It is shared with that replica. A write copies only a part of a collection, but may copy all of a string.
+                bytes = SMALL_VALUES_BYTES as usize;
+            }
+            draft.hold(key, fetched, bytes);
+        }
+    }
+
+    /// Moves the draft's moment to the present, if its keys and the new ones are all as they were read. Otherwise returns one that isn't.
+    async fn advance(
+        &self,
+        context: &Context,
+        draft: &mut Draft,
+        new: &[Condition],
+    ) -> Result<Option<Bytes>> {
+        let (moment, mut all) = (Moment::now(&self.planner.router), draft.conditions());
+        all.extend(new.iter().cloned().map(Condition::for_commit));
+        if self.plans.hold(context, &all).await? {
+            draft.moment = moment;
+            return Ok(None);
+        }
+        Ok(Some(self.changed_key(context, &all).await))
+    }
+
+    /// The key of the first condition that fails. Shards don't tell it, so the keys are read once more. If that finds none, a key has been
+    /// created and deleted again, or its shard doesn't answer, and the result is a guess.
+    pub(super) async fn changed_key(&self, context: &Context, conditions: &[Condition]) -> Bytes {
+        let keys: Vec<Bytes> = conditions.iter().filter_map(Condition::key).cloned().collect();
+        let current = versions(&self.planner, &self.reader, context, &keys, false).await;
+        let current = current.into_iter().flatten().map(Condition::for_commit);
+        let current: BTreeMap<_, _> = current.map(|one| (one.key().cloned(), one)).collect();
+        let has_changed = |one: &&Condition| current.get(&one.key().cloned()).is_some_and(|now| now != *one);
+        let absent = || conditions.iter().find(|one| one.is_of_absent_key());
+        let changed = conditions
+            .iter()
+            .find(has_changed)
+            .or_else(absent)
+            .or(conditions.last());
+        changed.and_then(Condition::key).cloned().unwrap_or_default()
+    }
+
+    async fn fetch(&self, context: &Context, keys: &[Bytes]) -> Result<ByKey> {
+        let mut fetching = Fetching {
+            fetcher: &self.fetcher,
+            keys,
+            job: Job::default(),
+            limit: TimeLimit::new(&self.planner, context),
+            found: ByKey::default(),
+        };
+        serve(&mut fetching).await?;
+        Ok(fetching.found)
+    }
+}
+
+/// Reads values, and waits for those whose slots are moving.
+struct Fetching<'a> {
+    fetcher: &'a Fetcher,
+    keys: &'a [Bytes],
+    job: Job,
+    limit: TimeLimit<'a>,
+    found: ByKey,
+}
+
+impl Driver for Fetching<'_> {
+    fn job(&mut self) -> &mut Job {
+        &mut self.job
+    }
+
+    async fn attempt(&mut self) -> Next {
+        let deadline = self.limit.span(Duration::ZERO).deadline;
+        let fetched = self
+            .fetcher
+            .fetch_current(self.limit.context, self.keys, deadline)
+            .await;
+        let result = fetched.map(|found| {
+            self.found = found;
+            Outcome::Replies(Vec::new())
+        });
+        self.job.after(Tried::of_own(result), Instant::now() >= deadline)
+    }
+
+    async fn pause(&mut self, reason: RetryReason) -> bool {
+        self.limit.pause(reason).await
+    }
+}

@@ -1,0 +1,263 @@
+//! Finds the recorded replies of a numbered job, for a retry or for a job whose home didn't answer.
+//!
+//! Correctness doesn't depend on looking before a run, since another gateway may be running a copy and have no record of it yet. The
+//! coordinator refuses a commit under a number that has an outcome.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::join_all;
+use tokio::time::Instant;
+
+use super::ShardOutcome;
+use super::number::Number;
+use super::options::WriteOptions;
+use super::settler::Settler;
+use super::writer::{Writer, by_shard};
+use crate::data_plane::executor::context::Context;
+use crate::data_plane::executor::planner::Planner;
+use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::router::Router;
+use crate::rpc::sent::Sent;
+use quorate_base::slot::slot_of;
+use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, Rollback, mutant};
+use quorate_machine::map::ClusterMap;
+use quorate_machine::{Decision, Fate, Read, ReadOutcome, Rules, Seen, Terms};
+use quorate_ring::Ring;
+use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan};
+
+pub(crate) struct Records {
+    pub router: Router,
+    pub planner: Arc<Planner>,
+    pub settler: Arc<Settler>,
+    pub writer: Arc<Writer>,
+}
+
+impl Records {
+    /// The recorded outcome of an earlier copy of a numbered job; `None` if there is no record.
+    ///
+    /// # Errors
+    /// [`Error::Aborted`] if the earlier copy was aborted, which is final; otherwise as for a read.
+    pub(crate) async fn recall(&self, job: &Job, deadline: Instant) -> Result<Option<Outcome>> {
+        let Some(number) = job.number.filter(|_| !mutant::is(Mutant::RecordsFollowKeys)) else {
+            return Ok(None);
+        };
+        match self.status_in(number.coordinator, number.id, deadline).await? {
+            Seen::Decision(Decision::Commit { participants, .. }) => {
+                Ok(Some(self.recorded(&by_shard(participants), job)))
+            }
+            Seen::Decision(Decision::Abort) => Err(Error::RolledBack(Rollback::NumberAborted)),
+            _ => Ok(None),
+        }
+    }
+
+    /// Looks for the record on the shards of the job's keys, where the first release stored those of scripts that touched a single shard.
+    pub(crate) async fn recall_from_shards(
+        &self,
+        job: &Job,
+        asked: &WriteOptions<'_>,
+    ) -> Result<Option<Outcome>> {
+        let Some((id, _)) = job.request.id else {
+            return Ok(None);
+        };
+        let ring = self.planner.ring();
+        let keys = job
+            .keys
+            .iter()
+            .map(|key| &key[..])
+            .chain(job.keys.is_empty().then_some(&[][..]));
+        let mut shards: BTreeSet<u16> = keys.map(|key| ring.shard_of(key)).collect();
+        shards.retain(|&shard| self.may_have_old_record(shard, id));
+        let looks = shards.into_iter().map(|shard| async move {
+            (
+                shard,
+                self.status_in(GroupId::Shard(shard), id, asked.deadline).await,
+            )
+        });
+        for (shard, seen) in join_all(looks).await {
+            let seen = seen?;
+            if is_unknown(&seen) {
+                continue;
+            }
+            // The shard knows the number, so it returns the recorded replies and runs nothing.
+            let recorded = self.writer.write_one(shard, &[], &Terms::default(), asked).await;
+            // A lookup has the number refused by all shards, also while the coordinator commits it. Only that one can tell.
+            if matches!(
+                (&seen, &recorded),
+                (Seen::Request(Fate::Refused), Err(Error::Retry(_)))
+            ) {
+                continue;
+            }
+            return match recorded? {
+                ShardOutcome::Replies(replies) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
+                ShardOutcome::Conflict => Err(Error::RolledBack(Rollback::KeysChanged)),
+                ShardOutcome::Failed(failed) => {
+                    let failed = Optimistic::failed(&Optimistic::replies(vec![failed.reply]));
+                    Ok(failed.map(|(at, reply)| Outcome::Failed(at, reply)))
+                }
+                // There is no record any more, so the request is run.
+                ShardOutcome::Again(_) => Ok(None),
+            };
+        }
+        Ok(None)
+    }
+
+    /// A replica that follows later rules has applied all entries of the first release, so it knows without asking its leader.
+    fn may_have_old_record(&self, shard: u16, id: RequestId) -> bool {
+        let Some(group) = self.router.group(GroupId::Shard(shard)) else {
+            return true;
+        };
+        let now = group.now();
+        !group.peek(|machine| {
+            let status = machine.read(&Read::Status(id), now, u64::MAX);
+            machine.rules() > Rules::FIRST && matches!(&status, ReadOutcome::Ready(seen) if is_unknown(seen))
+        })
+    }
+
+    async fn status_in(&self, group: GroupId, id: RequestId, deadline: Instant) -> Result<Seen> {
+        match self
+            .router
+            .ask(group, &PeerRequest::Read(Read::Status(id)), deadline)
+            .await
+        {
+            Ok(PeerReply::Seen(seen)) => Ok(seen),
+            Ok(other) => Err(unexpected(&other)),
+            Err(error) => Err(not_read(error)),
+        }
+    }
+
+    /// Extracts the replies of a computed job from the record of its commit. A retry of `EXEC` may have other keys than the copy that
+    /// was committed, and that copy had a plan if its keys were on one shard then.
+    pub(crate) fn recorded(&self, replies: &BTreeMap<u16, Vec<Reply>>, job: &Job) -> Outcome {
+        Outcome::Replies(match Plan::merge_by_layout(replies) {
+            Some(merged) => one_per_command(merged, &job.request),
+            None => Optimistic::replies(self.computed_record(replies, &job.request).into_iter().collect()),
+        })
+    }
+
+    /// The reply in which a computed job has recorded all of its own.
+    fn computed_record(&self, replies: &BTreeMap<u16, Vec<Reply>>, request: &Execution) -> Option<Reply> {
+        let first = |shard| replies.get(&shard)?.first().cloned();
+        let elsewhere = || replies.keys().find_map(|&shard| first(shard).filter(is_record));
+        self.record_with(&Optimistic::record_key(&request.commands), first)
+            .or_else(elsewhere)
+    }
+
+    /// The record that was stored with this key: the reply `of` the shard that had it, which may have given it away since.
+    fn record_with(&self, key: &Bytes, of: impl Fn(u16) -> Option<Reply>) -> Option<Reply> {
+        let past = self.router.map().past();
+        let slot = usize::from(slot_of(key));
+        let earlier = past.iter().filter_map(|map| map.slots.owners.get(slot).copied());
+        let shards: Vec<u16> = std::iter::once(self.planner.ring().shard_of(key))
+            .chain(earlier)
+            .chain([self.planner.first_ring().shard_of(key)])
+            .collect();
+        let record = shards.iter().find_map(|&shard| of(shard).filter(is_record));
+        record.or_else(|| shards.iter().find_map(|&shard| of(shard)))
+    }
+
+    /// The replies to a numbered request. They may be those to another copy, which was planned by an older or a newer map.
+    pub(crate) async fn recorded_replies(
+        &self,
+        request: &Execution,
+        plan: &Plan,
+        replies: &BTreeMap<u16, Vec<Reply>>,
+    ) -> Vec<Reply> {
+        if let Some(merged) = Plan::merge_by_layout(replies) {
+            return one_per_command(merged, request);
+        }
+        // Every plan of such commands has a layout, so that copy was computed.
+        if plan.has_layout
+            && !Plan::survives_moves(&request.commands)
+            && let Some(Reply::Array(computed)) = self.computed_record(replies, request)
+            && computed.len() == request.commands.len()
+        {
+            return computed;
+        }
+        // The record is that of a single shard, or was made under older rules.
+        if plan.fits(replies) {
+            return plan.merge(replies);
+        }
+        let plan_by = |map: Arc<ClusterMap>| {
+            let ring = Ring::from_map(self.planner.first_ring(), &map.slots);
+            let shard_of = |key: &[u8]| ring.shard_of(key);
+            Plan::new(&request.commands, &request.conditions, ring.shards(), &shard_of)
+        };
+        let fitting = || {
+            let maps = std::iter::once(self.router.map().get()).chain(self.router.map().past());
+            maps.filter_map(plan_by).find(|other| other.fits(replies))
+        };
+        let (mut found, limit) = (fitting(), Instant::now() + self.planner.request_timeout());
+        if found.is_none() {
+            Box::pin(self.router.look_for_map(limit)).await;
+            found = fitting();
+        }
+        // A retry of `EXEC` may have other commands. The replies of a single shard need no plan, wherever its keys are now.
+        let mut replied = replies.values().filter(|replies| !replies.is_empty());
+        if let (None, Some(only), None) = (&found, replied.next(), replied.next()) {
+            return one_per_command(only.clone(), request);
+        }
+        found.as_ref().unwrap_or(plan).merge(replies)
+    }
+
+    /// Settles the client's number of a job that had no effect. Another copy of it may have been committed, or may be soon.
+    pub(crate) async fn settle_failed(
+        &self,
+        context: &Context,
+        job: &Job,
+        error: Option<&Error>,
+    ) -> Result<Option<Outcome>> {
+        let Some(number) = job.number else { return Ok(None) };
+        let why = error.map_or_else(|| "it had no effect here".into(), Error::to_string);
+        let open = self.writer.number(job.request.id, number.coordinator);
+        context.sent.note(Sent::Write(open.id()));
+        self.settle_number(context, job, open, number.coordinator, why)
+            .await
+    }
+
+    /// Logs an abort under the number of a job, unless it is committed. Then its recorded outcome is returned.
+    pub(crate) async fn settle_number(
+        &self,
+        context: &Context,
+        job: &Job,
+        number: Number,
+        coordinator: GroupId,
+        why: String,
+    ) -> Result<Option<Outcome>> {
+        let limit = Instant::now() + self.planner.request_timeout();
+        Ok(
+            match self
+                .settler
+                .resolve(&context.callers, coordinator, number, limit, why)
+                .await?
+            {
+                Answer::Committed(participants) => Some(match (&job.plan, by_shard(participants)) {
+                    (Some(plan), replies) => {
+                        Outcome::Replies(self.recorded_replies(&job.request, plan, &replies).await)
+                    }
+                    (None, replies) => self.recorded(&replies, job),
+                }),
+                _ => None,
+            },
+        )
+    }
+}
+
+/// A retry of `EXEC` may have more or fewer commands than the copy that was committed.
+fn one_per_command(mut replies: Vec<Reply>, request: &Execution) -> Vec<Reply> {
+    replies.resize_with(request.commands.len(), || {
+        Reply::err("ERR the request that was executed under this number had fewer commands")
+    });
+    replies
+}
+
+fn is_unknown(status: &Seen) -> bool {
+    matches!(status, Seen::Nothing | Seen::Request(Fate::Unknown))
+}
+
+/// Other replies of a transaction are rarely arrays.
+fn is_record(reply: &Reply) -> bool {
+    matches!(reply, Reply::Array(_))
+}
