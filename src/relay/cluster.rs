@@ -65,7 +65,7 @@ impl Cluster {
         }
     }
 
-    /// The value of the ledger's key. Version 0.3 has a position there.
+    /// The value of the ledger's key.
     pub(crate) async fn stored(&self) -> Result<Option<Bytes>> {
         let key = self.name.ledger_key();
         ask(&key, self.client.get(&key)).await

@@ -1,5 +1,23 @@
 -- The SQL side of Quorate's relay. Run it in one transaction, also over an earlier version. It needs no replication slot and no cluster.
 
+-- Version 0.3 has kept commands in the WAL, where this version doesn't look. Version 0.4 drops quorate.relays when it has applied them all.
+-- The relay also runs this first block by itself.
+DO $$
+BEGIN
+    IF to_regclass('quorate.relays') IS NULL THEN
+        RETURN;
+    END IF;
+    -- A schema that has never had a relay, as from a dump without data, has no such commands.
+    PERFORM FROM quorate.relays;
+    IF NOT FOUND AND to_regclass('quorate.progress') IS NOT NULL THEN
+        PERFORM FROM quorate.progress;
+    END IF;
+    IF FOUND THEN
+        RAISE SQLSTATE 'QR003' USING MESSAGE = 'quorate: this database may still have commands of a relay of version 0.3. Run '
+            '`quorate relay` of version 0.4.0 for each name, until one logs "all commands of version 0.3 are applied". Then try again';
+    END IF;
+END $$;
+
 DO $$
 BEGIN
     -- With IF NOT EXISTS, the schema's owner would still need the right to create one.
@@ -8,13 +26,9 @@ BEGIN
     END IF;
     PERFORM set_config('quorate.has_new_tables', (to_regclass('quorate.outbox') IS NULL)::text, false),
         set_config('quorate.has_new_functions', (to_regproc('quorate.send') IS NULL)::text, false);
-    -- Version 0.3 lists its relays there. They would ignore the outbox.
-    IF to_regclass('quorate.relays') IS NOT NULL AND to_regclass('quorate.outbox') IS NULL
-        AND current_setting('quorate.is_upgrade', true) IS DISTINCT FROM 'on' THEN
-        IF EXISTS (SELECT FROM quorate.relays) THEN
-            RAISE object_not_in_prerequisite_state USING
-                MESSAGE = 'quorate: this database has a relay of version 0.3. Run `quorate relay install` of this version first';
-        END IF;
+    -- Earlier versions have left these tables. A role named quorate may have one of its own with such a name.
+    IF EXISTS (SELECT FROM pg_attribute WHERE attrelid = to_regclass('quorate.secret') AND attname = 'prefix' AND attnum = 1) THEN
+        DROP TABLE IF EXISTS quorate.secret, quorate.relays;
     END IF;
 END $$;
 
@@ -60,9 +74,6 @@ END $$;
 
 -- Commits that a relay passes over. Their rows stay in the outbox.
 CREATE TABLE IF NOT EXISTS quorate.skipped (relay text, era bigint, xid bigint, reason text NOT NULL, PRIMARY KEY (relay, era, xid));
-
-CREATE TABLE IF NOT EXISTS quorate.secret (prefix text);
-COMMENT ON TABLE quorate.secret IS 'Unused. Test setups that were written for Quorate 0.3 insert a row.';
 
 -- A data-only dump must not add relays to a database that has its own: the outbox would wait for them for ever. Since this function is
 -- stable, it doesn't see the rows of the statement that it runs in.
@@ -333,7 +344,7 @@ BEGIN
         RAISE 'role "%" does not exist. Create it, or correct --allow', role_name;
     END IF;
     EXECUTE format('GRANT USAGE ON SCHEMA quorate TO %1$I; GRANT SELECT ON quorate.rules, quorate.commands, quorate.outbox, quorate.progress,
-            quorate.skipped, quorate.secret TO %1$I;
+            quorate.skipped TO %1$I;
         GRANT EXECUTE ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating TO %1$I', role_name);
 END $$;
@@ -346,7 +357,7 @@ BEGIN
         RAISE invalid_parameter_value USING MESSAGE = format('quorate: role %I owns these functions, so it must keep its rights', role_name);
     END IF;
     EXECUTE format('REVOKE USAGE ON SCHEMA quorate FROM %1$I; REVOKE ALL ON quorate.rules, quorate.commands, quorate.outbox, quorate.progress,
-            quorate.skipped, quorate.secret FROM %1$I;
+            quorate.skipped FROM %1$I;
         REVOKE ALL ON FUNCTION quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change, quorate.before_truncate,
             quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating FROM %1$I', role_name);
 END $$;
@@ -355,13 +366,13 @@ END $$;
 CREATE OR REPLACE FUNCTION quorate.restrict() RETURNS void
 LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
 BEGIN
-    REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret FROM PUBLIC;
+    REVOKE ALL ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped FROM PUBLIC;
     REVOKE ALL ON FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.on_change,
         quorate.before_truncate, quorate.parse_template, quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow,
         quorate.disallow, quorate.restrict FROM PUBLIC;
     -- pg_dump reads all tables, so the database's owner must be able to.
     GRANT USAGE ON SCHEMA quorate TO pg_database_owner;
-    GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped, quorate.secret TO pg_database_owner;
+    GRANT SELECT ON quorate.commands, quorate.outbox, quorate.progress, quorate.skipped TO pg_database_owner;
 END $$;
 
 DO $$

@@ -13,8 +13,7 @@
 //! the ledger tells from new ones. The slot only says which transaction is next: without it, a search of the outbox does.
 //!
 //! `ledger`, `commit`, `queue` and `batch` decide without I/O, and `simulation` tests them. `worker` drives them. `session` feeds it from
-//! the slot, `recovery` without one, and `run` starts again after failures. `setup` and `repair` have the one-off commands, and `upgrade`
-//! takes over from version 0.3.
+//! the slot, `recovery` without one, and `run` starts again after failures. `setup` and `repair` have the one-off commands.
 
 #![warn(unreachable_pub)]
 
@@ -46,7 +45,6 @@ mod session;
 mod setup;
 #[cfg(test)]
 mod simulation;
-mod upgrade;
 mod wal;
 mod worker;
 

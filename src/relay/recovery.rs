@@ -10,7 +10,7 @@ use crate::postgres::connection::Connection;
 use crate::postgres::outbox::Scope;
 use crate::wal::Lsn;
 use crate::worker::{Shared, Worker};
-use crate::{Relay, requirements, upgrade};
+use crate::{Relay, requirements};
 
 const SEARCH_PAUSE_MIN: Duration = Duration::from_millis(50);
 const CREATE_PAUSE: Duration = Duration::from_secs(5);
@@ -20,12 +20,6 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(3600);
 impl Relay {
     /// Returns when there is a slot again.
     pub(crate) async fn replace_slot(&self, shared: &Shared<'_>, worker: &mut Worker<'_, '_>) -> Result<()> {
-        if upgrade::old_prefix(&mut **shared.postgres.lock().await)
-            .await?
-            .is_some()
-        {
-            return Err(upgrade::lost_slot(&self.name));
-        }
         tracing::warn!(
             "the slot '{}' is lost. Creating a new one, and applying commits in the order of their last commands",
             self.name

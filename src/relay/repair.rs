@@ -30,6 +30,7 @@ impl Relay {
     async fn inspect(&self) -> Result<(Connection, String)> {
         let mut postgres = Connection::for_sql(&self.url).await?;
         postgres.timeout *= 6;
+        crate::setup::refuse_version_0_3(&mut postgres).await?;
         let ledger = postgres.progress(&self.name).await?.ledger.unwrap_or_default();
         Ok((postgres, format!("quorate.outbox WHERE NOT {}", is_in(&ledger))))
     }

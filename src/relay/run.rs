@@ -15,7 +15,7 @@ use crate::postgres::connection::Connection;
 use crate::postgres::outbox::ScanTimeout;
 use crate::postgres::slot::Slot;
 use crate::worker::{Shared, Worker};
-use crate::{Relay, recovery, session, upgrade};
+use crate::{Relay, recovery, session, setup};
 
 /// How often a standby looks at the slot.
 const STANDBY_POLL: Duration = Duration::from_millis(500);
@@ -79,20 +79,14 @@ impl Relay {
     ) -> Result<Infallible> {
         let name = &self.name;
         let mut postgres = Connection::for_replication(&self.url).await?;
-        let is_old = upgrade::old_names(&mut postgres).await?.contains(&name.0);
-        if !is_old {
-            postgres.progress(name).await?;
-            // Before the cluster is asked: what piles up in PostgreSQL matters most while that is down.
-            self.measure(&mut postgres, metrics).await?;
-        }
+        setup::refuse_version_0_3(&mut postgres).await?;
+        postgres.progress(name).await?;
+        // Before the cluster is asked: what piles up in PostgreSQL matters most while that is down.
+        self.measure(&mut postgres, metrics).await?;
         let client = timeout(CONNECT_TIMEOUT, connect())
             .await
             .map_err(|_| crate::cluster::silent())??;
         let mut cluster = Cluster::new(client, name);
-        if is_old {
-            tracing::info!("taking over from version 0.3");
-            self.establish(&cluster, &[], false).await?;
-        }
         loop {
             // Only a relay that reaches the cluster takes the slot.
             let letters = cluster.dead_letters().await?;

@@ -16,7 +16,6 @@ use crate::error::{Error, Result};
 use crate::postgres::outbox::Scope;
 use crate::postgres::slot::Slot;
 use crate::postgres::stream::{Event, Stream};
-use crate::upgrade::{self, Converter, Ending};
 use crate::wal::{Header, Lsn, Snapshot};
 use crate::worker::{ACTIVE, Shared, Worker};
 
@@ -47,16 +46,7 @@ struct Session<'a, 'b> {
 /// Takes the slot and applies its commits. `Ok` asks for a new session at once.
 pub(crate) async fn run(relay: &Relay, shared: &Shared<'_>, worker: &mut Worker<'_, '_>) -> Result<()> {
     let name = &relay.name;
-    let old_prefix = upgrade::old_prefix(&mut **shared.postgres.lock().await).await?;
-    let mut upgrade = match old_prefix {
-        Some(_) => Some((Converter::new(relay).await?, Ending::default())),
-        None => None,
-    };
-    let (converter, ending) = upgrade
-        .as_mut()
-        .map(|(converter, ending)| (converter, ending))
-        .unzip();
-    let mut stream = Stream::start(relay, old_prefix).await?;
+    let mut stream = Stream::start(relay).await?;
     let session = Session {
         shared,
         has_commits: Notify::new(),
@@ -68,9 +58,9 @@ pub(crate) async fn run(relay: &Relay, shared: &Shared<'_>, worker: &mut Worker<
     shared.metrics.lock().note_state(ACTIVE);
     let ended = tokio::select! {
         biased;
-        Err(error) = session.read(&mut stream, converter, slot.is_synchronous) => Err(error),
+        Err(error) = session.read(&mut stream, slot.is_synchronous) => Err(error),
         // With the lock, no other loop is dropped in the middle of a query.
-        locked = async { session.watch(pid, &slot, ending).await?; Ok(shared.postgres.lock().await) } => locked,
+        locked = async { session.watch(pid, &slot).await?; Ok(shared.postgres.lock().await) } => locked,
         Err(error) = session.work(worker) => Err(error),
     };
     let mut postgres = match ended {
@@ -92,12 +82,7 @@ pub(crate) async fn run(relay: &Relay, shared: &Shared<'_>, worker: &mut Worker<
 
 impl Session<'_, '_> {
     /// Fills the queue and confirms.
-    async fn read(
-        &self,
-        stream: &mut Stream,
-        mut converter: Option<&mut Converter>,
-        is_synchronous: bool,
-    ) -> Result<Infallible> {
+    async fn read(&self, stream: &mut Stream, is_synchronous: bool) -> Result<Infallible> {
         let (queue, mut ticks) = (&self.shared.queue, interval(CONFIRM_EVERY));
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut header = None::<Header>;
@@ -115,36 +100,28 @@ impl Session<'_, '_> {
                 () = self.has_room.notified(), if is_full => continue,
                 event = stream.next(), if !is_full => event?,
             };
-            let id = match (&event, header) {
-                // Any role can write a message, but only about its own transaction does it count.
-                (Event::Emitted(id), Some(header)) if id.xid as u32 == header.xid => Some(*id),
-                _ => None,
-            };
-            if let Some(header) = header {
-                let ids = match &mut converter {
-                    Some(converter) => converter.pass(&event, id, header, queue).await?,
-                    None => [id, None],
-                };
-                for id in ids.into_iter().flatten() {
-                    queue.lock().announce(id, header);
-                    self.has_commits.notify_one();
-                }
-            }
             match event {
                 Event::Begin(next) => header = Some(next),
+                // Any role can write a message, but only about its own transaction does it count.
+                Event::Emitted(id) => {
+                    if let Some(header) = header.filter(|header| header.xid == id.xid as u32) {
+                        queue.lock().announce(id, header);
+                        self.has_commits.notify_one();
+                    }
+                }
                 Event::Commit(end) => {
                     header = None;
                     queue.lock().reach(end);
                 }
                 // Within a transaction, it may already be past that commit.
                 Event::Progress(lsn) if header.is_none() => queue.lock().reach(lsn),
-                _ => {}
+                Event::Progress(_) => {}
             }
         }
     }
 
     /// Measures. Returns when the stream has to begin again.
-    async fn watch(&self, pid: u32, first: &Slot, mut ending: Option<&mut Ending>) -> Result<()> {
+    async fn watch(&self, pid: u32, first: &Slot) -> Result<()> {
         let (begun, mut earlier_wal_end) = (Instant::now(), first.wal_end);
         loop {
             let slot = self.look_at_slot(pid).await?;
@@ -155,11 +132,6 @@ impl Session<'_, '_> {
                 *self.shared.confirmable.lock() > slot.confirmed && !self.shared.queue.lock().has_found();
             let is_due = slot.is_synchronous && has_advanced && begun.elapsed() >= ADVANCE_BY_SQL_EVERY;
             if is_due || slot.is_synchronous != first.is_synchronous {
-                return Ok(());
-            }
-            if let Some(ending) = &mut ending
-                && ending.step(&mut **self.shared.postgres.lock().await).await?
-            {
                 return Ok(());
             }
             sleep(CONFIRM_EVERY).await;

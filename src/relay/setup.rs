@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_client::Client;
 
 use crate::cluster::Cluster;
@@ -11,15 +10,13 @@ use crate::ledger::Ledger;
 use crate::postgres::connection::{Connection, literal};
 use crate::postgres::outbox::is_in;
 use crate::postgres::progress::{Progress, not_installed};
-use crate::{Relay, requirements, upgrade};
+use crate::{Relay, requirements};
 
 const SCHEMA: &str = include_str!("install.sql");
 /// A new slot waits for all open transactions.
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// An old relay moves its position until it is replaced.
-const REPLACE_TRIES: usize = 100;
 /// The functions run with their owner's rights, so what is added to them must have the same owner.
-const BEGIN: &str = "BEGIN; SET LOCAL quorate.is_upgrade = on; \
+const BEGIN: &str = "BEGIN; \
     SELECT set_config('role', pg_get_userbyid(proowner), true) FROM pg_proc WHERE oid = to_regproc('quorate.send');";
 
 /// The SQL that creates or updates the schema `quorate`, and lets these roles emit.
@@ -30,10 +27,20 @@ pub fn migration(allow: &[String]) -> String {
     SCHEMA.to_owned() + &grants.collect::<String>()
 }
 
+/// Fails if version 0.4 has yet to apply commands that version 0.3 has left in the WAL.
+pub(crate) async fn refuse_version_0_3(postgres: &mut Connection) -> Result<()> {
+    let check = SCHEMA
+        .split_inclusive("END $$;")
+        .next()
+        .expect("the script begins with this check");
+    postgres.query(check).await.map(drop)
+}
+
 impl Relay {
     async fn administer(&self) -> Result<Connection> {
         let mut postgres = Connection::for_sql(&self.url).await?;
         postgres.lock_administration(TIMEOUT).await?;
+        refuse_version_0_3(&mut postgres).await?;
         Ok(postgres)
     }
 
@@ -76,45 +83,33 @@ impl Relay {
         ))
     }
 
-    /// Makes schema, ledger and slot fit together. Returns whether the ledger was replaced, or a slot that mattered.
-    pub(crate) async fn establish(
-        &self,
-        cluster: &Cluster,
-        allow: &[String],
-        accepts_loss: bool,
-    ) -> Result<bool> {
+    /// Makes schema, ledger and slot fit together. Returns whether the ledger was replaced.
+    async fn establish(&self, cluster: &Cluster, allow: &[String], accepts_loss: bool) -> Result<bool> {
         let (name, mut postgres) = (&self.name, self.administer().await?);
         let has_slot = postgres.has_slot(name).await?;
         requirements::check(&mut postgres, has_slot).await?;
         let mut replication = Connection::for_replication(&self.url).await?;
-        let old_names = upgrade::old_names(&mut postgres).await?;
-        let is_known = old_names.contains(&name.0) || postgres.find_progress(name).await?.is_some();
-        if !is_known {
-            self.prepare_new_name(&mut postgres, cluster, has_slot, accepts_loss)
-                .await?;
+        if postgres.find_progress(name).await?.is_none() && cluster.stored().await?.is_none() {
+            if accepts_loss {
+                return Err(not_installed(name, &postgres.address));
+            } else if has_slot {
+                return Err(Error::Fatal(format!(
+                    "a slot named '{name}' exists already, from another program or an earlier installation. Choose another --name, or \
+                     remove it with `quorate relay uninstall`"
+                )));
+            }
         }
         let lacks_slot = postgres.slot(name).await?.is_none();
-        let has_lost_messages = is_known && lacks_slot && upgrade::old_prefix(&mut postgres).await?.is_some();
-        if has_lost_messages && !accepts_loss {
-            return Err(upgrade::lost_slot(name));
-        }
 
         postgres.query(&format!("{BEGIN}{}", migration(allow))).await?;
         // The same each time, so that a ledger which an interrupted installation has stored is recognized.
         let system = replication.query("IDENTIFY_SYSTEM").await?.get::<u64>(0)?;
-        for name in old_names.iter().chain([&name.0]) {
-            let sql = format!(
-                "INSERT INTO quorate.progress (name, id) SELECT $1::text, md5(concat_ws(' ', '{system}', oid, $1::text)) \
-                 FROM pg_database WHERE datname = current_database() ON CONFLICT DO NOTHING"
-            );
-            postgres.query_with(&sql, name).await?;
-        }
-        // The ledger changes before the functions do, so that no old relay applies a part of a transaction that calls both versions.
-        let is_old = old_names.contains(&name.0);
-        let is_replaced = self
-            .fit_ledger(&mut postgres, &mut replication, cluster, is_old, accepts_loss)
-            .await?;
-        upgrade::forget_old_name(&mut postgres, name).await?;
+        let sql = format!(
+            "INSERT INTO quorate.progress (name, id) SELECT $1::text, md5(concat_ws(' ', '{system}', oid, $1::text)) \
+             FROM pg_database WHERE datname = current_database() ON CONFLICT DO NOTHING"
+        );
+        postgres.query_with(&sql, &name.0).await?;
+        let is_replaced = self.fit_ledger(&mut postgres, cluster, accepts_loss).await?;
         postgres.query("COMMIT").await?;
 
         if lacks_slot {
@@ -122,25 +117,7 @@ impl Relay {
             postgres.create_slot(name).await?;
         }
         self.finish(&mut postgres).await?;
-        Ok(is_replaced || has_lost_messages)
-    }
-
-    async fn prepare_new_name(
-        &self,
-        postgres: &mut Connection,
-        cluster: &Cluster,
-        has_slot: bool,
-        accepts_loss: bool,
-    ) -> Result<()> {
-        let name = &self.name;
-        match cluster.stored().await? {
-            None if accepts_loss => Err(not_installed(name, &postgres.address)),
-            None if has_slot => Err(Error::Fatal(format!(
-                "a slot named '{name}' exists already, from another program or an earlier installation. Choose another --name, or remove \
-                 it with `quorate relay uninstall`"
-            ))),
-            _ => upgrade::end_if_unused(postgres).await,
-        }
+        Ok(is_replaced)
     }
 
     async fn finish(&self, postgres: &mut Connection) -> Result<()> {
@@ -151,8 +128,7 @@ impl Relay {
         let others = postgres.other_names(&self.name).await?;
         if !others.is_empty() {
             tracing::warn!(
-                "this database has relays with other names, too: {}. Each name gets all commands, so each needs its own cluster, and a \
-                 relay of this version",
+                "this database has relays with other names, too: {}. Each name gets all commands, so each needs its own cluster",
                 others.join(", ")
             );
         }
@@ -163,9 +139,7 @@ impl Relay {
     async fn fit_ledger(
         &self,
         postgres: &mut Connection,
-        replication: &mut Connection,
         cluster: &Cluster,
-        is_old: bool,
         accepts_loss: bool,
     ) -> Result<bool> {
         let all = postgres.progress_of_all().await?;
@@ -173,47 +147,18 @@ impl Relay {
             .iter()
             .find(|one| one.name == self.name.0)
             .ok_or_else(|| not_installed(&self.name, &postgres.address))?;
-        let mut tries = 0;
-        loop {
-            if is_old {
-                upgrade::interrupt_old_relay(replication, &self.name).await?;
-            }
-            let confirmed = postgres
-                .slot(&self.name)
-                .await?
-                .map(|slot| slot.confirmed)
-                .unwrap_or_default();
-            let stored = cluster.stored().await?;
-            let found = stored.as_deref().and_then(Ledger::parse);
-            let mut ledger = match Ledger::check(found.clone(), &own.id, own.ledger.as_ref()) {
-                Ok(ledger) => return postgres.note(&self.name, &ledger).await.map(|()| false),
-                Err(_) if is_old && found.is_none() => {
-                    upgrade::ledger_of(replication, confirmed, stored.as_deref(), accepts_loss).await?
-                }
-                Err(_) if own.ledger.is_none() && stored.is_none() => Ledger::default(),
-                Err(_) if accepts_loss => resumed(own, found),
-                Err(_) if own.ledger.is_none() => return Err(self.foreign()),
-                Err(gap) => return Err(gap),
-            };
-            ledger.database.clone_from(&own.id);
-            tries += 1;
-            match cluster.replace(stored.as_ref(), Some(&ledger)).await {
-                Ok(()) => {
-                    if is_old && all.iter().any(|one| one.ledger.is_some()) {
-                        // Another name has replaced the functions, and this one's old relay has passed new commits since.
-                        postgres
-                            .query_with(
-                                "UPDATE quorate.progress SET is_slot_new = true WHERE name = $1",
-                                &own.name,
-                            )
-                            .await?;
-                    }
-                    return postgres.note(&self.name, &ledger).await.map(|()| true);
-                }
-                Err(_) if tries < REPLACE_TRIES && cluster.stored().await? != stored => {}
-                Err(error) => return Err(error),
-            }
-        }
+        let stored = cluster.stored().await?;
+        let found = stored.as_deref().and_then(Ledger::parse);
+        let mut ledger = match Ledger::check(found.clone(), &own.id, own.ledger.as_ref()) {
+            Ok(ledger) => return postgres.note(&self.name, &ledger).await.map(|()| false),
+            Err(_) if own.ledger.is_none() && stored.is_none() => Ledger::default(),
+            Err(_) if accepts_loss => resumed(own, found),
+            Err(_) if own.ledger.is_none() => return Err(self.foreign()),
+            Err(gap) => return Err(gap),
+        };
+        ledger.database.clone_from(&own.id);
+        cluster.replace(stored.as_ref(), Some(&ledger)).await?;
+        postgres.note(&self.name, &ledger).await.map(|()| true)
     }
 
     fn foreign(&self) -> Error {
@@ -234,7 +179,6 @@ impl Relay {
             postgres.require_free_slot(name).await?;
         }
         let (stored, own) = (cluster.stored().await?, postgres.find_progress(name).await?);
-        let is_old = upgrade::old_names(&mut postgres).await?.contains(&name.0);
         let ledger = stored.as_deref().and_then(Ledger::parse);
         let waiting = match (&ledger, &own) {
             (Some(ledger), Some(_)) => {
@@ -246,10 +190,8 @@ impl Relay {
             }
             _ => 0_u64,
         };
-        let is_own = |stored: &Bytes| {
-            is_old && upgrade::is_position(stored) || ledger.map(|one| one.database) == own.map(|own| own.id)
-        };
-        if stored.as_ref().is_none_or(|stored| !is_copy && is_own(stored)) {
+        let is_own = !is_copy && ledger.map(|one| one.database) == own.map(|own| own.id);
+        if stored.is_none() || is_own {
             cluster.replace(stored.as_ref(), None).await?;
         } else {
             tracing::warn!(
@@ -257,26 +199,14 @@ impl Relay {
                 name.ledger_key()
             );
         }
-        if is_old || postgres.has_schema().await? {
-            // The schema of version 0.3 is updated first, so that one script removes both.
-            postgres.query(&format!("{BEGIN}{SCHEMA}; RESET ROLE")).await?;
-            upgrade::forget_old_name(&mut postgres, name).await?;
-            let forget = format!(
-                "DELETE FROM quorate.progress WHERE name = '{name}'; DELETE FROM quorate.skipped WHERE relay = '{name}';"
-            );
-            let script = if upgrade::old_names(&mut postgres).await?.is_empty() {
+        if postgres.has_schema().await? {
+            // The schema of an earlier version is updated first, so that one script removes either.
+            let sql = format!(
+                "{BEGIN}{SCHEMA}; RESET ROLE; DELETE FROM quorate.progress WHERE name = '{name}'; \
+                 DELETE FROM quorate.skipped WHERE relay = '{name}'; {} COMMIT",
                 include_str!("uninstall.sql")
-            } else {
-                ""
-            };
-            // Other names of version 0.3 keep their functions.
-            let end = if is_old && script.is_empty() {
-                "ROLLBACK"
-            } else {
-                "COMMIT"
-            };
-            postgres.query(&format!("{forget}{script}{end}")).await?;
-            upgrade::forget_old_name(&mut postgres, name).await?;
+            );
+            postgres.query(&sql).await?;
         }
         // Last, since a relay that is still installed would create it again.
         if !is_copy {

@@ -10,12 +10,11 @@ BEGIN
     IF EXISTS (SELECT FROM quorate.progress) THEN
         RETURN;
     END IF;
-    DROP TABLE IF EXISTS quorate.relays;
     FOR publication IN SELECT pubname FROM pg_publication WHERE pubname ~ '^quorate(_relay_[0-9]+)?$' LOOP
         EXECUTE format('DROP PUBLICATION %I', publication);
     END LOOP;
     DROP VIEW quorate.rules, quorate.commands;
-    DROP TABLE quorate.outbox, quorate.progress, quorate.skipped, quorate.secret;
+    DROP TABLE quorate.outbox, quorate.progress, quorate.skipped;
     DROP FUNCTION quorate.on_change, quorate.before_truncate CASCADE;
     DROP FUNCTION quorate.send, quorate.emit, quorate.emit_to, quorate.emit_bytes, quorate.receipt, quorate.parse_template,
         quorate.family, quorate.invalidate, quorate.stop_invalidating, quorate.allow, quorate.keep_own_relays, quorate.era,

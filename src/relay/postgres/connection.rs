@@ -192,6 +192,8 @@ impl Connection {
             "42501" => Error::Refused(format!(
                 "{said}. The relay's role must be the owner of the schema quorate, or a member of that role"
             )),
+            // Our own code, from install.sql.
+            "QR003" => Error::Refused(said),
             _ => Error::Temporary(said),
         })
     }

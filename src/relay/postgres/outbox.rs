@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
+use bytes::Buf;
 use quorate_base::limits::{COMMAND_ARGS_MAX, TXN_MEMORY_BYTES_MAX};
 use tokio::time::Instant;
 
@@ -80,27 +80,23 @@ fn id_of(row: &Row) -> Result<Id> {
     })
 }
 
-/// Decodes words that are each behind their length, as in the binary form of an array.
-pub(crate) fn message(kind: &[u8], database: u32, count: u32, mut words: Bytes) -> Option<Message> {
-    let word = |_| {
-        let length = words.try_get_u32().ok()? as usize;
-        (length <= words.len()).then(|| words.split_to(length))
-    };
-    (1..=COMMAND_ARGS_MAX).contains(&(count as usize)).then_some(())?;
-    Some(Message {
-        kind: Kind::of(kind)?,
-        database,
-        words: (0..count).map(word).collect::<Option<_>>()?,
-    })
-}
-
+/// Decodes a row, whose words are in the binary form of an array: a header, and then each word behind its length.
 fn message_of(row: &Row) -> Option<Message> {
     let mut words = row.bytes(6);
     // The dimensions, flags, the type, the length and the first index.
     let [Ok(1), _, _, Ok(count), Ok(_)] = [(); 5].map(|()| words.try_get_u32()) else {
         return None;
     };
-    message(&row.bytes(5), row.bytes(4).try_get_u32().ok()?, count, words)
+    let word = |_| {
+        let length = words.try_get_u32().ok()? as usize;
+        (length <= words.len()).then(|| words.split_to(length))
+    };
+    (1..=COMMAND_ARGS_MAX).contains(&(count as usize)).then_some(())?;
+    Some(Message {
+        kind: Kind::of(&row.bytes(5))?,
+        database: row.bytes(4).try_get_u32().ok()?,
+        words: (0..count).map(word).collect::<Option<_>>()?,
+    })
 }
 
 impl Outbox<'_> {
@@ -210,9 +206,8 @@ impl Outbox<'_> {
     pub(crate) async fn search(&mut self, search: Search<'_>) -> Result<Vec<(Id, Timestamp)>> {
         let (is_in_scope, is_loading) = match search.scope {
             Scope::All => ("true".into(), "false".into()),
-            // Era 0 has only rows that a relay has copied from its slot.
             Scope::Before(lsn) => (
-                format!("era NOT IN (0, quorate.era()) OR era <> 0 AND max(lsn) < '{lsn}'"),
+                format!("era <> quorate.era() OR max(lsn) < '{lsn}'"),
                 "false".into(),
             ),
             Scope::Ended(Snapshot { xmax, running }) => (
@@ -245,8 +240,10 @@ impl Outbox<'_> {
         if rows.first().is_none_or(|row| row.is(3)) {
             return Ok(Vec::new());
         }
-        // With synchronous_commit = off, a commit is visible before it is on disk.
-        self.postgres.flush_wal().await?;
+        // With synchronous_commit = off, a commit is visible before it is on disk. This later commit puts it there.
+        self.postgres
+            .query("SELECT pg_logical_emit_message(true, 'quorate', '')")
+            .await?;
         rows.iter().map(|row| Ok((id_of(row)?, row.get(2)?))).collect()
     }
 
@@ -281,12 +278,5 @@ impl Connection {
         );
         let row = self.query(&sql).await?;
         Ok((row.get(0)?, row.get(1)?))
-    }
-
-    /// Puts all commits so far on disk, by a later one. Returns where the WAL ends.
-    pub(crate) async fn flush_wal(&mut self) -> Result<Lsn> {
-        self.query("SELECT pg_logical_emit_message(true, 'quorate', '')")
-            .await?;
-        self.query("SELECT pg_current_wal_flush_lsn()").await?.get(0)
     }
 }

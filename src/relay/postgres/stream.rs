@@ -1,6 +1,6 @@
 //! Streams a slot with version 1 of `pgoutput`. The publication is empty, so no rows arrive, only messages.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use postgres_protocol::message::{backend, frontend};
 
 use super::connection::Connection;
@@ -15,8 +15,6 @@ pub(crate) enum Event {
     Begin(Header),
     /// The transaction says that it has rows in the outbox.
     Emitted(Id),
-    /// A message of version 0.3.
-    Old(Bytes),
     /// With the end of its record.
     Commit(Lsn),
     /// All commits before this were sent.
@@ -25,15 +23,13 @@ pub(crate) enum Event {
 
 pub(crate) struct Stream {
     connection: Connection,
-    /// Of the messages of version 0.3, while there may be some.
-    old_prefix: Option<String>,
     /// The process in PostgreSQL that holds the slot for this stream.
     pub pid: u32,
 }
 
 impl Stream {
     /// Takes the slot, and begins at its confirmed position.
-    pub(crate) async fn start(relay: &Relay, old_prefix: Option<String>) -> Result<Stream> {
+    pub(crate) async fn start(relay: &Relay) -> Result<Stream> {
         let mut connection = Connection::for_replication(&relay.url).await?;
         let pid = connection.query("SELECT pg_backend_pid()").await?.get(0)?;
         let publication = connection.query(PUBLICATION).await?;
@@ -47,11 +43,7 @@ impl Stream {
                 relay.name
             ))
             .await?;
-        Ok(Stream {
-            connection,
-            old_prefix,
-            pid,
-        })
+        Ok(Stream { connection, pid })
     }
 
     /// May be dropped and called again.
@@ -63,7 +55,7 @@ impl Stream {
                     self.connection.address
                 )));
             };
-            if let Some(event) = decode(body.data(), self.old_prefix.as_deref())? {
+            if let Some(event) = decode(body.data())? {
                 return Ok(event);
             }
         }
@@ -96,7 +88,7 @@ impl Stream {
 }
 
 /// `None` for what doesn't concern the relay.
-fn decode(mut data: &[u8], old_prefix: Option<&str>) -> Result<Option<Event>> {
+fn decode(mut data: &[u8]) -> Result<Option<Event>> {
     if data.try_get_u8()? == b'k' {
         return Ok(Some(Event::Progress(Lsn(data.try_get_u64()?))));
     }
@@ -114,19 +106,13 @@ fn decode(mut data: &[u8], old_prefix: Option<&str>) -> Result<Option<Event>> {
         }
         b'M' => {
             let (is_transactional, _lsn) = (data.try_get_u8()? == 1, data.try_get_u64()?);
-            let content = |prefix: &str| match data.strip_prefix(prefix.as_bytes()) {
-                // The prefix ends with a zero, and the content's length follows.
-                Some([0, _, _, _, _, content @ ..]) if is_transactional => Some(content),
-                _ => None,
-            };
-            match content("quorate") {
-                Some(mut content) if content.len() == 16 => Some(Event::Emitted(Id {
+            // The prefix ends with a zero. The content's length follows, and the content.
+            match data.strip_prefix(b"quorate\0\0\0\0\x10") {
+                Some(mut content) if is_transactional && content.len() == 16 => Some(Event::Emitted(Id {
                     era: content.get_i64(),
                     xid: content.get_u64(),
                 })),
-                _ => old_prefix
-                    .and_then(content)
-                    .map(|content| Event::Old(Bytes::copy_from_slice(content))),
+                _ => None,
             }
         }
         _ => None,
@@ -153,18 +139,10 @@ mod tests {
             .concat()
         };
         let data = message("quorate");
-        assert_eq!(
-            decode(&data, None),
-            Ok(Some(Event::Emitted(Id { era: 0, xid: 7 })))
-        );
+        assert_eq!(decode(&data), Ok(Some(Event::Emitted(Id { era: 0, xid: 7 }))));
         for end in 0..data.len() {
-            assert!(!matches!(decode(&data[..end], None), Ok(Some(_))), "{end}");
+            assert!(!matches!(decode(&data[..end]), Ok(Some(_))), "{end}");
         }
-        assert!(matches!(
-            decode(&message("quorate:x"), Some("quorate:x")),
-            Ok(Some(Event::Old(_)))
-        ));
-        assert_eq!(decode(&message("quorate:xy"), Some("quorate:x")), Ok(None));
-        assert_eq!(decode(&message("quorate:x"), None), Ok(None));
+        assert_eq!(decode(&message("quorate:x")), Ok(None));
     }
 }

@@ -47,7 +47,6 @@ def test_a_schema_loaded_without_data_takes_commands(t: Fixture) -> None:
     t.run("uninstall")
     t.sql("DROP TABLE users")
     t.restore()
-    t.sql("INSERT INTO quorate.secret VALUES (gen_random_uuid())")  # as test setups for 0.3 do
     t.cache.set("user:1", "cached")
     t.sql("INSERT INTO users VALUES (1)")
     t.start()
