@@ -15,13 +15,13 @@ import traceback
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from relay_cases import access, administration, commits, connections, earlier_versions, installation, outages, positions, repairs, rules
+from relay_cases import access, administration, commits, company_cas, connections, earlier_versions, installation, outages, positions, repairs, rules
 from relay_cases.fixture import Case, Fixture, Servers
 
 # Cases mostly wait for the relay's timers, so several run at a time. Each thread has its own servers, which a case may stop.
 THREADS = 4
 # The slowest first.
-MODULES = (outages, administration, repairs, positions, connections, access, rules, commits, installation, earlier_versions)
+MODULES = (outages, administration, repairs, positions, connections, company_cas, access, rules, commits, installation, earlier_versions)
 
 
 def passes(case: Case, servers: Servers) -> bool:

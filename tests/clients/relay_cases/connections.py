@@ -235,7 +235,7 @@ def test_chains_of_certificates(t: Fixture) -> None:
             (made.make("expired", "root", SERVER, subject="db.test", is_expired=True), "root", "db.test", "expired"),
             (made.make("client", "root", AUTHORITY, "extendedKeyUsage=clientAuth", subject="db.test"), "root", "db.test", "servers"),
             (made.make("inside", "narrow", SERVER, "subjectAltName=DNS:db.test"), "narrow", "db.test", TLS),
-            (made.make("outside", "narrow", SERVER, "subjectAltName=DNS:no.test"), "narrow", "no.test", "NameConstraint"),
+            (made.make("outside", "narrow", SERVER, "subjectAltName=DNS:no.test"), "narrow", "no.test", "name constraints"),
             (made.make("common", "narrow", SERVER, subject="no.test"), "narrow", "no.test", "name constraints"),
             (made.make("first", "narrow", subject="no.test"), "narrow", "no.test", "name constraints"),
         ):

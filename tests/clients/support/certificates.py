@@ -16,13 +16,15 @@ class Certificates:
     def __init__(self, postgres: Postgres, name: str) -> None:
         self.postgres, self.folder = postgres, postgres.folder / name
         postgres.run("mkdir", name)
+        # For the extensions that name a directory, as in `dirName:shop`.
+        (self.folder / "sections.conf").write_text("[shop]\nO = Shop\n[sales]\nO = Shop\nOU = Sales\n")
         # From version 3.2 on, OpenSSL must be asked for X.509 version 1.
         usage = subprocess.run(["openssl", "req", "-help"], capture_output=True, text=True, check=True)
         self.version_1 = "-x509v1" if "-x509v1" in usage.stdout + usage.stderr else ""
 
     def openssl(self, arguments: str) -> None:
-        """`@` stands for the folder."""
-        self.postgres.run("openssl", *(word.replace("@", f"{self.folder}/") for word in arguments.split()))
+        """`@` at the start of a word stands for the folder."""
+        self.postgres.run("openssl", *(f"{self.folder}/{word[1:]}" if word.startswith("@") else word for word in arguments.split()))
 
     def as_authority(self, name: str, arguments: str) -> None:
         """Runs `openssl ca` with an empty database."""
@@ -34,8 +36,12 @@ class Certificates:
             self.openssl(f"ca -batch -config @ca.conf -cert @{name}.crt -keyfile @{name}.key {command}")
 
     def make(self, name: str, issuer: str = "", *extensions: str, subject: str = "", key: str = EC, is_expired: bool = False) -> str:
-        """Without an issuer it is self-signed, and without extensions of version 1. Returns the name."""
-        request = f"req -config /dev/null -nodes -newkey {key} -subj /CN={subject or name} -keyout @{name}.key "
+        """Without an issuer it is self-signed, and without extensions of version 1. Returns the name.
+
+        `subject` is a common name, or a whole one such as /O=Shop/CN=db.
+        """
+        subject = subject if subject.startswith("/") else f"/CN={subject or name}"
+        request = f"req -config @sections.conf -nodes -newkey {key} -subj {subject} -keyout @{name}.key "
         request += " ".join(f"-addext {extension}" for extension in extensions)
         if is_expired:
             self.openssl(f"{request} -out @{name}.csr")

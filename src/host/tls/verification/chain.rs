@@ -1,7 +1,7 @@
 //! Finds and checks the chain from the server's certificate to a trusted one.
 //!
-//! webpki does that for ordinary certificates. It refuses two kinds that OpenSSL accepts, and that PostgreSQL's manual has its readers
-//! make: those of X.509 version 1, and those that are marked as a CA. Their issuers are found here, but not under name constraints.
+//! webpki does that for ordinary certificates. For those that it can't judge, the issuers are found here. Either chain then passes the
+//! same checks of usage and of name constraints.
 
 use rustls::pki_types::{
     CertificateDer, CertificateRevocationListDer, SignatureVerificationAlgorithm, UnixTime,
@@ -10,8 +10,10 @@ use webpki::{EndEntityCert, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::error::X509Error;
 use x509_parser::extensions::ParsedExtension;
-use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA, OID_X509_EXT_NAME_CONSTRAINTS};
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::x509::X509Version;
+
+use super::constraints;
 
 /// Certificates in a chain, as in webpki.
 const LENGTH_MAX: usize = 8;
@@ -68,12 +70,6 @@ pub(super) fn names_as_issuer(certificate: &X509Certificate<'_>, issuer: &X509Ce
     certificate.issuer().as_raw() == issuer.subject().as_raw()
 }
 
-pub(super) fn constrains_names(certificate: &X509Certificate<'_>) -> bool {
-    certificate
-        .iter_extensions()
-        .any(|extension| extension.oid == OID_X509_EXT_NAME_CONSTRAINTS)
-}
-
 fn is_current(certificate: &X509Certificate<'_>, now: UnixTime) -> bool {
     let validity = certificate.validity();
     (validity.not_before.timestamp()..=validity.not_after.timestamp()).contains(&now.as_secs().cast_signed())
@@ -116,7 +112,7 @@ impl Trust {
         let is_top = |ca: &X509Certificate<'_>| {
             names_as_issuer(ca, ca) || !trusted.iter().any(|other| names_as_issuer(ca, other))
         };
-        let (anchors, mut others): (Vec<_>, Vec<_>) = trusted
+        let (mut anchors, mut others): (Vec<_>, Vec<_>) = trusted
             .iter()
             .filter(|ca| is_current(ca, now))
             .cloned()
@@ -130,25 +126,38 @@ impl Trust {
             if server.version() == X509Version::V1 || server.is_ca() || names_as_issuer(&server, &server) {
                 by_signatures(server, &anchors, &others)?
             } else {
-                by_webpki(server, &anchors, &others, algorithms, now)?
+                // Such a certificate is no root, so listing it among the trusted ones doesn't make up for its CA.
+                anchors.retain(|ca| ca.as_raw() != server.as_raw());
+                match by_webpki(&server, &anchors, &others, algorithms, now) {
+                    // webpki is stricter than OpenSSL in the first three points, which the checks below cover. It reports the last in their
+                    // place if two CAs have one name, as after a change of keys.
+                    Err(
+                        webpki::Error::UnsupportedCriticalExtension
+                        | webpki::Error::NameConstraintViolation
+                        | webpki::Error::PathLenConstraintViolated
+                        | webpki::Error::InvalidSignatureForPublicKey,
+                    ) => by_signatures(server, &anchors, &others)?,
+                    found => found?,
+                }
             };
-        for (depth, certificate) in chain.iter().enumerate() {
-            check_use(certificate, depth, depth + 1 == chain.len())?;
+        for depth in 0..chain.len() {
+            check_use(&chain, depth)?;
         }
+        constraints::check(&chain)?;
         Ok(chain)
     }
 }
 
 fn by_webpki<'a>(
-    server: X509Certificate<'a>,
+    server: &X509Certificate<'a>,
     anchors: &[X509Certificate<'a>],
     others: &[X509Certificate<'a>],
     algorithms: &[&dyn SignatureVerificationAlgorithm],
     now: UnixTime,
-) -> Result<Vec<X509Certificate<'a>>, Flaw> {
+) -> Result<Vec<X509Certificate<'a>>, webpki::Error> {
     let der = |certificate: &X509Certificate<'a>| CertificateDer::from(certificate.as_raw());
     let (own, anchor_ders, other_ders) = (
-        der(&server),
+        der(server),
         anchors.iter().map(der).collect::<Vec<_>>(),
         others.iter().map(der).collect::<Vec<_>>(),
     );
@@ -174,8 +183,10 @@ fn by_webpki<'a>(
         .iter()
         .position(|root| root == path.anchor())
         .map(|at| anchors[at]);
-    let issuers = between.chain([top]).map(|ca| ca.cloned().ok_or(Flaw::Untrusted));
-    [Ok(server)].into_iter().chain(issuers).collect()
+    let issuers = between
+        .chain([top])
+        .map(|ca| ca.cloned().ok_or(webpki::Error::UnknownIssuer));
+    [Ok(server.clone())].into_iter().chain(issuers).collect()
 }
 
 fn by_signatures<'a>(
@@ -206,11 +217,7 @@ fn by_signatures<'a>(
             }
         }
         let issuer = issuer?;
-        if constrains_names(issuer) {
-            return Err(Flaw::Unsupported(
-                "under a CA with name constraints, it must be of X.509 version 3 and no CA itself".into(),
-            ));
-        } else if chain.len() == LENGTH_MAX {
+        if chain.len() == LENGTH_MAX {
             return Err(Flaw::Unsupported("its chain is too long".into()));
         }
         chain.push(issuer.clone());
@@ -218,34 +225,41 @@ fn by_signatures<'a>(
     Ok(chain)
 }
 
+/// Whether an extension may be marked as critical.
+fn is_known(extension: &ParsedExtension<'_>) -> bool {
+    matches!(
+        extension,
+        ParsedExtension::BasicConstraints(_)
+            | ParsedExtension::KeyUsage(_)
+            | ParsedExtension::ExtendedKeyUsage(_)
+            | ParsedExtension::SubjectAlternativeName(_)
+            | ParsedExtension::NameConstraints(_)
+            | ParsedExtension::CRLDistributionPoints(_)
+            // OpenSSL checks policies only for a program that asks for it. libpq and curl don't.
+            | ParsedExtension::CertificatePolicies(_)
+            | ParsedExtension::PolicyConstraints(_)
+            | ParsedExtension::PolicyMappings(_)
+            | ParsedExtension::InhibitAnyPolicy(_)
+    )
+}
+
 /// Whether a certificate may be at this place of a chain. webpki checks neither the usage of keys, nor anything of the top one.
-fn check_use(certificate: &X509Certificate<'_>, depth: usize, is_top: bool) -> Result<(), Flaw> {
+fn check_use(chain: &[X509Certificate<'_>], depth: usize) -> Result<(), Flaw> {
+    let (certificate, is_top) = (&chain[depth], depth + 1 == chain.len());
     let unfit = |why: &str| {
         Err(Flaw::Invalid(format!(
             "is not valid: {} {why}",
             certificate.subject()
         )))
     };
-    for extension in certificate
+    if let Some(unknown) = certificate
         .iter_extensions()
-        .filter(|extension| extension.critical)
+        .find(|one| one.critical && !is_known(one.parsed_extension()))
     {
-        if !matches!(
-            extension.parsed_extension(),
-            ParsedExtension::BasicConstraints(_)
-                | ParsedExtension::KeyUsage(_)
-                | ParsedExtension::ExtendedKeyUsage(_)
-                | ParsedExtension::SubjectAlternativeName(_)
-                | ParsedExtension::NameConstraints(_)
-                | ParsedExtension::CertificatePolicies(_)
-                | ParsedExtension::CRLDistributionPoints(_)
-        ) {
-            return Err(Flaw::Unsupported(format!(
-                "{} has the critical extension {}",
-                certificate.subject(),
-                extension.oid
-            )));
-        }
+        let (subject, oid) = (certificate.subject(), &unknown.oid);
+        return Err(Flaw::Unsupported(format!(
+            "{subject} has the critical extension {oid}"
+        )));
     }
     let usage = certificate.key_usage()?.map(|usage| usage.value);
     let can_serve = usage
@@ -272,9 +286,11 @@ fn check_use(certificate: &X509Certificate<'_>, depth: usize, is_top: bool) -> R
     {
         return unfit("may not sign certificates");
     }
+    // A CA that certifies its own new key doesn't lengthen the chain.
+    let below = chain[1..depth].iter().filter(|ca| !names_as_issuer(ca, ca));
     if constraints
         .and_then(|constraints| constraints.path_len_constraint)
-        .is_some_and(|most| depth - 1 > most as usize)
+        .is_some_and(|most| below.count() > most as usize)
     {
         return unfit("allows fewer CAs below it");
     }

@@ -6,7 +6,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::x509::AttributeTypeAndValue;
 
-use super::chain::{Flaw, constrains_names};
+use super::chain::Flaw;
+use super::constraints::Constraints;
 
 /// The host that a certificate must name.
 #[derive(Debug)]
@@ -33,6 +34,21 @@ pub(super) fn check(
         IpAddr::V4(ip) => ip.octets().to_vec(),
         IpAddr::V6(ip) => ip.octets().to_vec(),
     });
+    // Unlike in OpenSSL, a pattern or a common name without a dot doesn't lead around the constraints.
+    let wanted = ip.as_deref().map_or(
+        GeneralName::DNSName(host.trim_end_matches('.')),
+        GeneralName::IPAddress,
+    );
+    for ca in issuers {
+        if let Some(constraints) = Constraints::of(ca)?
+            && !constraints.allow(&wanted)?
+        {
+            return Err(Flaw::NotFor(format!(
+                "{host}, which the name constraints of {} forbid",
+                ca.subject()
+            )));
+        }
+    }
     let is_address = is_https && ip.is_some();
     let mut has_kind = false;
     for name in server
@@ -52,9 +68,6 @@ pub(super) fn check(
     let common = server.subject().iter_common_name().next().filter(|_| !has_kind);
     match common.map(AttributeTypeAndValue::as_str).transpose()? {
         Some(name) if is_address && name != host => Err(Flaw::NotFor(host.into())),
-        Some(name) if matches(name, host) && issuers.iter().any(constrains_names) => Err(Flaw::Unsupported(
-            "under a CA with name constraints, it must have the host in subjectAltName".into(),
-        )),
         Some(name) if matches(name, host) => Ok(()),
         _ => Err(Flaw::NotFor(host.into())),
     }

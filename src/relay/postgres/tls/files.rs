@@ -37,8 +37,20 @@ fn unusable(file: &Path, why: impl Display) -> Error {
     ))
 }
 
+/// Windows begins a file with a byte order mark. As in OpenSSL, one may also follow a PEM section, where such files were joined.
+fn read(file: &Path) -> Result<Vec<u8>> {
+    let bytes = fs::read(file).map_err(|e| unusable(file, e))?;
+    let (mut text, mut may_have_mark) = (Vec::new(), true);
+    for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        let unmarked = line.strip_prefix("\u{feff}".as_bytes()).filter(|_| may_have_mark);
+        text.extend(unmarked.unwrap_or(line));
+        may_have_mark = line.starts_with(b"-----END ");
+    }
+    Ok(text)
+}
+
 fn pem<T: PemObject>(file: &Path, kind: &str) -> Result<Vec<T>> {
-    match T::pem_file_iter(file).and_then(Iterator::collect::<std::result::Result<Vec<_>, _>>) {
+    match T::pem_slice_iter(&read(file)?).collect::<std::result::Result<Vec<_>, _>>() {
         Ok(found) if found.is_empty() => Err(unusable(file, format_args!("it has no {kind} in PEM format"))),
         found => found.map_err(|e| unusable(file, e)),
     }
@@ -186,7 +198,7 @@ fn private_key(file: &Path) -> Result<PrivateKeyDer<'static>> {
             file.display()
         );
     }
-    let bytes = fs::read(file).map_err(|e| unusable(file, e))?;
+    let bytes = read(file)?;
     // The parser's errors may quote the key.
     let key = PrivateKeyDer::from_pem_slice(&bytes).or_else(|_| PrivateKeyDer::try_from(bytes));
     key.map_err(|_| {
