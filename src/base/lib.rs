@@ -36,6 +36,8 @@ pub mod mutant;
 #[cfg(feature = "server")]
 pub mod names;
 #[cfg(feature = "server")]
+pub mod prometheus;
+#[cfg(feature = "server")]
 pub mod protection;
 #[cfg(feature = "server")]
 pub mod reply;

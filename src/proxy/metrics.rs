@@ -1,6 +1,5 @@
 //! Metrics for Prometheus, and the probes.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -8,6 +7,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
+use quorate_base::prometheus::{self, Page, labels};
 use tokio::net::TcpListener;
 
 use crate::Shared;
@@ -71,78 +71,60 @@ pub(crate) struct Metrics {
     pub buffer_bytes: Arc<Counter>,
 }
 
-fn add_family(page: &mut String, name: &str, help: &str, values: &[(String, usize)]) {
-    let kind = if name.ends_with("_total") {
-        "counter"
-    } else {
-        "gauge"
-    };
-    // Writing to a string does not fail.
-    let _ = writeln!(
-        page,
-        "# HELP quorate_proxy_{name} {help}\n# TYPE quorate_proxy_{name} {kind}"
-    );
-    for (labels, value) in values {
-        let _ = writeln!(page, "quorate_proxy_{name}{labels} {value}");
-    }
-}
-
 fn render(shared: &Shared) -> String {
-    let (all, mut page) = (&shared.metrics, String::new());
-    let per_node = shared
-        .nodes
-        .links()
-        .into_iter()
-        .map(|(node, links)| (format!("{{node={node:?}}}"), links));
-    add_family(
-        &mut page,
-        "node_connections",
-        "Connections to each node.",
-        &per_node.collect::<Vec<_>>(),
+    let (all, mut page) = (&shared.metrics, Page::default());
+    let links = shared.nodes.links().into_iter();
+    page.gauges(
+        "quorate_proxy_node_connections",
+        "Connections to each node",
+        links.map(|(node, count)| (labels(&[("node", &node)]), count)),
     );
-    let mut one = |name, value, help| add_family(&mut page, name, help, &[(String::new(), value)]);
-    one("connections", shared.tasks.len(), "Connections of applications.");
-    one(
-        "accepted_connections_total",
+    page.gauge(
+        "quorate_proxy_connections",
+        "Connections of applications",
+        shared.tasks.len(),
+    );
+    page.counter(
+        "quorate_proxy_accepted_connections_total",
+        "Connections accepted",
         all.accepted.get(),
-        "Connections accepted.",
     );
-    one(
-        "rejected_connections_total",
+    page.counter(
+        "quorate_proxy_rejected_connections_total",
+        "Connections refused because of --max-connections",
         all.rejected.get(),
-        "Connections refused because of --max-connections.",
     );
-    one(
-        "failovers_total",
+    page.counter(
+        "quorate_proxy_failovers_total",
+        "Times that a connection has left its node",
         all.failovers.get(),
-        "Times that a connection has left its node.",
     );
-    one(
-        "unknown_outcomes_total",
+    page.counter(
+        "quorate_proxy_unknown_outcomes_total",
+        "Connections given up with a write in doubt",
         all.unknown.get(),
-        "Connections given up with a write in doubt.",
     );
-    one(
-        "given_up_total",
+    page.counter(
+        "quorate_proxy_given_up_total",
+        "Connections given up with other requests",
         all.refused.get(),
-        "Connections given up with other requests.",
     );
-    one(
-        "abandoned_steps_total",
+    page.counter(
+        "quorate_proxy_abandoned_steps_total",
+        "Connections that ended while a write had no reply",
         all.abandoned.get(),
-        "Connections that ended while a write had no reply.",
     );
-    one(
-        "unsettled_connections",
+    page.gauge(
+        "quorate_proxy_unsettled_connections",
+        "Closed connections for which new writes wait",
         shared.unsettled.count(),
-        "Closed connections for which new writes wait.",
     );
-    one(
-        "buffer_bytes",
+    page.gauge(
+        "quorate_proxy_buffer_bytes",
+        "Requests and replies in memory",
         all.buffer_bytes.get(),
-        "Requests and replies in memory.",
     );
-    page
+    page.into_text()
 }
 
 async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
@@ -159,7 +141,7 @@ async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
 
 pub(crate) async fn serve(listener: TcpListener, shared: Arc<Shared>) {
     let page = async |State(shared): State<Arc<Shared>>| {
-        ([(CONTENT_TYPE, "text/plain; version=0.0.4")], render(&shared))
+        ([(CONTENT_TYPE, prometheus::CONTENT_TYPE)], render(&shared))
     };
     let routes = axum::Router::new()
         .route("/metrics", get(page))

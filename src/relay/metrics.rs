@@ -1,12 +1,12 @@
 //! What a relay tells its operator: metrics for Prometheus, and a log line for each change of its state.
 
-use std::fmt::Display;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::get;
 use parking_lot::Mutex;
+use quorate_base::prometheus::{self, Page, labels};
 use tokio::net::TcpListener;
 use tokio::time::Instant;
 
@@ -93,55 +93,54 @@ impl Metrics {
     }
 
     fn render(&self, relay: &Name) -> String {
-        let metrics: [(&str, &dyn Display, &str); 9] = [
-            (
-                "active",
-                &u8::from(self.is_active),
-                "Whether this relay applies commits.",
-            ),
-            (
-                "lag_seconds",
-                &self.lag().as_secs_f64(),
-                "Age of the oldest commit that may be waiting.",
-            ),
-            ("lag_bytes", &self.lag_bytes, "WAL that is not applied yet."),
-            (
-                "retained_wal_bytes",
-                &self.retained_bytes,
-                "WAL that PostgreSQL keeps for the slot.",
-            ),
-            ("outbox_bytes", &self.outbox_bytes, "Disk space of the outbox."),
-            (
-                "transactions_total",
-                &self.transactions,
-                "SQL transactions applied, including failed ones.",
-            ),
-            (
-                "dead_letters",
-                &self.dead_letters,
-                "Entries in the dead-letter stream, and skipped commits.",
-            ),
-            (
-                "retries_total",
-                &self.retries,
-                "Retries after errors of PostgreSQL or the cluster.",
-            ),
-            (
-                "last_rewind_timestamp_seconds",
-                &self.last_rewind,
-                "When this relay last found PostgreSQL at an earlier state, or 0.",
-            ),
-        ];
-        let lines = metrics.map(|(name, value, help)| {
-            let kind = if name.ends_with("_total") {
-                "counter"
-            } else {
-                "gauge"
-            };
-            let name = format!("quorate_relay_{name}");
-            format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name}{{name=\"{relay}\"}} {value}\n")
-        });
-        lines.concat()
+        let (mut page, name) = (Page::default(), labels(&[("name", &relay.to_string())]));
+        let sample = |value: u64| [(name.clone(), value)];
+        page.gauges(
+            "quorate_relay_active",
+            "Whether this relay applies commits",
+            sample(self.is_active.into()),
+        );
+        page.gauges(
+            "quorate_relay_lag_seconds",
+            "Age of the oldest commit that may be waiting",
+            [(name.clone(), self.lag().as_secs_f64())],
+        );
+        page.gauges(
+            "quorate_relay_lag_bytes",
+            "WAL that is not applied yet",
+            sample(self.lag_bytes),
+        );
+        page.gauges(
+            "quorate_relay_retained_wal_bytes",
+            "WAL that PostgreSQL keeps for the slot",
+            sample(self.retained_bytes),
+        );
+        page.gauges(
+            "quorate_relay_outbox_bytes",
+            "Disk space of the outbox",
+            sample(self.outbox_bytes),
+        );
+        page.counters(
+            "quorate_relay_transactions_total",
+            "SQL transactions applied, including failed ones",
+            sample(self.transactions),
+        );
+        page.gauges(
+            "quorate_relay_dead_letters",
+            "Entries in the dead-letter stream, and skipped commits",
+            sample(self.dead_letters),
+        );
+        page.counters(
+            "quorate_relay_retries_total",
+            "Retries after errors of PostgreSQL or the cluster",
+            sample(self.retries),
+        );
+        page.gauges(
+            "quorate_relay_last_rewind_timestamp_seconds",
+            "When this relay last found PostgreSQL at an earlier state, or 0",
+            sample(self.last_rewind),
+        );
+        page.into_text()
     }
 }
 
@@ -150,7 +149,7 @@ pub(crate) async fn serve(address: &str, name: Name, metrics: Arc<Mutex<Metrics>
     tracing::info!("metrics are at http://{}/metrics", listener.local_addr()?);
     let page = move || {
         std::future::ready((
-            [(CONTENT_TYPE, "text/plain; version=0.0.4")],
+            [(CONTENT_TYPE, prometheus::CONTENT_TYPE)],
             metrics.lock().render(&name),
         ))
     };

@@ -9,7 +9,6 @@ pub(crate) mod history;
 pub(crate) mod hot_keys;
 pub(crate) mod latency;
 pub(crate) mod monitors;
-pub(crate) mod page;
 pub(crate) mod process;
 pub(crate) mod slowlog;
 pub(crate) mod stats;

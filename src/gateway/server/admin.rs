@@ -34,7 +34,6 @@ use crate::access::doors::{PROTECTED, Refused};
 use crate::access::refusals::{Context, Refusal, kept};
 use crate::commands::status::{self, Status};
 use crate::commands::{nodes, shards};
-use crate::observe::page;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::Node;
@@ -280,6 +279,6 @@ fn json(reply: &Reply) -> Result<axum::Json<Value>, Unavailable> {
 
 async fn metrics_page(State(admin): State<Admin>) -> Result<Response, Unavailable> {
     let node = admin.node()?;
-    let kind = [(header::CONTENT_TYPE, page::CONTENT_TYPE)];
+    let kind = [(header::CONTENT_TYPE, quorate_base::prometheus::CONTENT_TYPE)];
     Ok((kind, metrics::page(node, &admin.shared)).into_response())
 }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::connections::limits::clients_max;
 use crate::observe::families::Family;
-use crate::observe::page::{Labels, Page, Unit, labels};
 use crate::shared::Shared;
+use quorate_base::prometheus::{Labels, Page, Unit, labels};
 use quorate_cluster::{Node, status};
 
 /// The reasons for which requests are denied, as `ACL LOG` has them.

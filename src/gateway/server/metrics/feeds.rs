@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::observe::page::{Page, labels};
 use quorate_base::Millis;
 use quorate_base::database::{name_of, split};
+use quorate_base::prometheus::{Page, labels};
 use quorate_cluster::Node;
 use quorate_machine::Shard;
 

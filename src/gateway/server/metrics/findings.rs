@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::observe::page::{Page, labels};
+use quorate_base::prometheus::{Page, labels};
 use quorate_cluster::NodeStatus;
 
 pub(crate) fn write(page: &mut Page, status: &NodeStatus) {

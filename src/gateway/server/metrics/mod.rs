@@ -10,8 +10,8 @@ mod released;
 mod replicas;
 mod resources;
 
-use crate::observe::page::Page;
 use crate::shared::Shared;
+use quorate_base::prometheus::Page;
 use quorate_cluster::{Node, status};
 
 /// Writes the page.

@@ -1,8 +1,8 @@
 //! The metrics of the first release. Their names and types stay, though some aren't what Prometheus recommends: users have them in their
 //! alert rules and dashboards.
 
-use crate::observe::page::{Page, labels};
 use crate::shared::Shared;
+use quorate_base::prometheus::{Page, labels};
 use quorate_cluster::{Node, NodeStatus, status};
 use quorate_raft::GroupStatus;
 

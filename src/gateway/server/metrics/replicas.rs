@@ -1,6 +1,6 @@
 //! Metrics of the replicas on a node, of its links, and of groups that change their replicas.
 
-use crate::observe::page::{Labels, Page, labels};
+use quorate_base::prometheus::{Labels, Page, labels};
 use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures, status};
 
 pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {

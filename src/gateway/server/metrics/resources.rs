@@ -1,8 +1,8 @@
 //! Metrics of the process and its machine: memory, disk, clock, certificate.
 
-use crate::observe::page::{Page, Unit, labels};
 use crate::observe::process;
 use crate::shared::Shared;
+use quorate_base::prometheus::{Page, Unit, labels};
 use quorate_cluster::{LogFigures, Node, NodeStatus, status};
 
 pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStatus) {

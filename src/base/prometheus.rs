@@ -1,20 +1,23 @@
 //! Writes metrics in Prometheus's text format, version 0.0.4. Every version of Prometheus reads it, and `promtool` reads no other.
+//!
+//! Nodes, the proxy and the relay all use it. The crates for this would change their pages: `prometheus-client` writes the label
+//! `le="0.00005"` as `5e-05`, which is another series to Prometheus 2, and `prometheus` can't list a metric that has no samples yet.
 
 use std::fmt::{Display, Write};
 
-use quorate_base::measures::Counted;
+use crate::measures::Counted;
 
 /// Its content type.
-pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 const NANOS: f64 = 1e9;
 
 /// The labels of a sample, as [`labels`] writes them. Empty: none.
-pub(crate) type Labels = String;
+pub type Labels = String;
 
 /// Writes labels, each with its value.
 #[must_use]
-pub(crate) fn labels(all: &[(&str, &str)]) -> Labels {
+pub fn labels(all: &[(&str, &str)]) -> Labels {
     let mut text = Labels::new();
     for (name, value) in all {
         let gap = if text.is_empty() { "" } else { "," };
@@ -30,7 +33,7 @@ pub(crate) fn labels(all: &[(&str, &str)]) -> Labels {
 
 /// The unit of a histogram's values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub enum Unit {
     /// Numbers of things.
     Things,
     /// Nanoseconds, which are shown as seconds.
@@ -46,24 +49,24 @@ impl Unit {
     }
 }
 
-/// A page of metrics. Each name may be used once.
+/// A page of metrics. Each name may be used once. Help texts get their full stop here.
 #[derive(Debug, Default)]
-pub(crate) struct Page {
+pub struct Page {
     text: String,
 }
 
 impl Page {
     #[must_use]
-    pub(crate) fn into_text(self) -> String {
+    pub fn into_text(self) -> String {
         self.text
     }
 
     /// A value that goes up and down.
-    pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
+    pub fn gauge(&mut self, name: &str, help: &str, value: impl Display) {
         self.gauges(name, help, [(Labels::new(), value)]);
     }
 
-    pub(crate) fn gauges<V: Display>(
+    pub fn gauges<V: Display>(
         &mut self,
         name: &str,
         help: &str,
@@ -72,26 +75,26 @@ impl Page {
         self.family(name, help, "gauge", samples);
     }
 
-    /// A value that only goes up while the node runs. Its name ends in `_total`.
-    pub(crate) fn counter(&mut self, name: &str, help: &str, value: impl Display) {
+    /// A value that only goes up while the process runs. Its name ends in `_total`.
+    pub fn counter(&mut self, name: &str, help: &str, value: impl Display) {
         self.counters(name, help, [(Labels::new(), value)]);
     }
 
-    pub(crate) fn counters<V: Display>(
+    pub fn counters<V: Display>(
         &mut self,
         name: &str,
         help: &str,
         samples: impl IntoIterator<Item = (Labels, V)>,
     ) {
-        quorate_base::test_assert!(name.ends_with("_total"), "{name}");
+        crate::test_assert!(name.ends_with("_total"), "{name}");
         self.family(name, help, "counter", samples);
     }
 
-    pub(crate) fn histogram(&mut self, name: &str, help: &str, unit: Unit, counted: Counted) {
+    pub fn histogram(&mut self, name: &str, help: &str, unit: Unit, counted: Counted) {
         self.histograms(name, help, unit, [(Labels::new(), counted)]);
     }
 
-    pub(crate) fn histograms(
+    pub fn histograms(
         &mut self,
         name: &str,
         help: &str,
@@ -149,7 +152,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use quorate_base::measures::Buckets;
+    use crate::measures::Buckets;
 
     #[test]
     fn names_types_and_labels_are_written_as_prometheus_reads_them() {
