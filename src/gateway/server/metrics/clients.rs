@@ -51,6 +51,21 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
 
 fn write_connections(page: &mut Page, node: &Node, shared: &Shared) {
     let (stats, counts) = (&shared.stats, shared.counts());
+    page.gauge(
+        "quorate_connections",
+        "Open client connections",
+        counts.connections,
+    );
+    page.gauge(
+        "quorate_connections_accepted",
+        "Client connections since the node started; see quorate_client_connections_total",
+        counts.accepted,
+    );
+    page.gauge(
+        "quorate_failed_logins",
+        "Logins that have failed; see quorate_access_denied_total",
+        counts.failed_logins,
+    );
     page.counter(
         "quorate_client_connections_total",
         "Client connections accepted",
@@ -92,6 +107,11 @@ fn write_connections(page: &mut Page, node: &Node, shared: &Shared) {
 fn write_commands(page: &mut Page, shared: &Shared) {
     let stats = &shared.stats;
     let of = |family: &Family| labels(&[("family", family.name)]);
+    page.gauge(
+        "quorate_commands",
+        "Commands received from clients; see quorate_commands_received_total",
+        shared.counts().commands,
+    );
     page.counter(
         "quorate_commands_received_total",
         "Commands received from clients, including refused ones",

@@ -1,11 +1,22 @@
-//! Metrics of a node's verdict on the cluster, and of the cluster's role.
+//! Metrics of a node's readiness, of its verdict on the cluster, and of the cluster's role.
 
 use std::collections::BTreeSet;
 
 use quorate_base::prometheus::{Page, labels};
-use quorate_cluster::NodeStatus;
+use quorate_cluster::{Node, NodeStatus, status};
 
-pub(crate) fn write(page: &mut Page, status: &NodeStatus) {
+pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
+    let readiness = status::readiness(node);
+    page.gauge(
+        "quorate_ready",
+        "1 if clients can be served here",
+        u8::from(readiness.is_ready),
+    );
+    page.gauge(
+        "quorate_groups_without_leader",
+        "Groups without a leader that a quorum has recently confirmed",
+        readiness.lost.len(),
+    );
     let verdict = &status.verdict;
     // A node may have the same fault twice, as with two slow links.
     let all = verdict

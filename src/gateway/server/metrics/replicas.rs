@@ -2,12 +2,15 @@
 
 use quorate_base::prometheus::{Labels, Page, labels};
 use quorate_cluster::{Node, NodeStatus, ReplicaFigures, ShardFigures, status};
+use quorate_raft::GroupStatus;
 
 pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     let replicas = status::replica_figures(node);
-    write_replication(page, status, &replicas);
+    write_groups(page, status);
+    write_replication(page, &replicas);
     write_shards(page, &replicas);
     let connected = node.connected();
+    page.gauge("quorate_peers_connected", "Connected peers", connected.len());
     let peers = node.known_map().nodes.keys().copied().collect::<Vec<_>>();
     let linked = peers.iter().filter(|&&peer| peer != node.id()).map(|peer| {
         let is_linked = connected.contains(peer);
@@ -47,28 +50,40 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     );
 }
 
-fn write_replication(page: &mut Page, status: &NodeStatus, replicas: &[ReplicaFigures]) {
-    let logs = status.groups.iter();
-    page.gauges(
+fn write_groups(page: &mut Page, status: &NodeStatus) {
+    let mut by_group = |name: &str, help: &str, value: &dyn Fn(&GroupStatus) -> u64| {
+        let sample = |group: &GroupStatus| (labels(&[("group", &group.group)]), value(group));
+        page.gauges(name, help, status.groups.iter().map(sample));
+    };
+    by_group("quorate_term", "Raft term", &|group| group.term);
+    by_group("quorate_committed_index", "Last committed log index", &|group| {
+        group.committed
+    });
+    by_group("quorate_applied_index", "Last applied log index", &|group| {
+        group.applied
+    });
+    by_group("quorate_leads", "1 if this node leads the group", &|group| {
+        u64::from(group.leader == Some(status.node))
+    });
+    by_group(
         "quorate_log_size_bytes",
         "Size of the group's log entries",
-        logs.map(|group| (labels(&[("group", &group.group)]), group.log_bytes)),
+        &|group| group.log_bytes as u64,
     );
+    by_group(
+        "quorate_apply_lag_entries",
+        "Committed log entries that the local replica has not applied yet",
+        &|group| group.committed.saturating_sub(group.applied),
+    );
+}
+
+fn write_replication(page: &mut Page, replicas: &[ReplicaFigures]) {
     page.gauges(
         "quorate_snapshot_size_bytes",
         "Size of the replica's last snapshot",
         replicas
             .iter()
             .map(|replica| (of(replica), replica.snapshot_bytes)),
-    );
-    let behind = status.groups.iter().map(|group| {
-        let behind = group.committed.saturating_sub(group.applied);
-        (labels(&[("group", &group.group)]), behind)
-    });
-    page.gauges(
-        "quorate_apply_lag_entries",
-        "Committed log entries that the local replica has not applied yet",
-        behind,
     );
     let lags = replicas.iter().flat_map(|replica| {
         let group = replica.group.to_string();

@@ -40,6 +40,11 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
         node.clock_off().unwrap_or(0) as f64 / 1000.0,
     );
     page.gauge(
+        "quorate_clock_off_milliseconds",
+        "Same as quorate_clock_off_seconds",
+        node.clock_off().unwrap_or(0),
+    );
+    page.gauge(
         "quorate_log_time_ahead_seconds",
         "How far the time of this node's Raft logs is ahead of the clocks, if that is over 10 s",
         node.log_time_ahead().unwrap_or(0) / 1000,
@@ -62,8 +67,24 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared, status: &Node
     );
     let log = status::log_figures(node);
     write_memory(page, node, shared, status, log.memory_bytes);
+    write_disk(page, status);
     write_sessions(page, node);
     write_log(page, log);
+}
+
+fn write_disk(page: &mut Page, status: &NodeStatus) {
+    let disk = &status.report.disk;
+    page.gauge("quorate_disk_free_bytes", "Bytes free on the disk", disk.free);
+    page.gauge(
+        "quorate_disk_reserve_bytes",
+        "Bytes that must be free on the disk, or writes are refused",
+        disk.reserve,
+    );
+    page.gauge(
+        "quorate_disk_refuses_writes",
+        "1 if this node refuses writes because its disk is full",
+        u8::from(disk.refuses),
+    );
 }
 
 fn write_sessions(page: &mut Page, node: &Node) {
