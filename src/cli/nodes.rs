@@ -263,10 +263,7 @@ impl Nodes {
     /// # Errors
     /// Those of the socket; or the node belongs to another cluster, or refuses the user.
     pub async fn open(&self, address: &str) -> io::Result<Stream> {
-        let mut stream = self
-            .identity
-            .connect(address, self.credentials.as_ref(), self.connect(address))
-            .await?;
+        let mut stream = self.identity.connect(address, self.connect(address)).await?;
         if let Some(login) = self.login() {
             stream.write_all(login.as_bytes()).await?;
             let decode = |input: &mut BytesMut| {
@@ -344,10 +341,7 @@ impl Nodes {
         let mut connected = false;
         let asking = async {
             let connecting = async { self.connect(address).await.inspect(|_| connected = true) };
-            let mut stream = self
-                .identity
-                .connect(address, self.credentials.as_ref(), connecting)
-                .await?;
+            let mut stream = self.identity.connect(address, connecting).await?;
             stream.write_all(text.as_bytes()).await?;
             read(&mut stream, decode).await
         };

@@ -120,12 +120,12 @@ impl Connection {
     }
 
     async fn log_in(reach: &Reach, address: &str) -> io::Result<Connection> {
-        let login = reach.credentials.as_ref();
-        let verified = reach
-            .identity
-            .connect(address, login, reach.network.connect(address));
+        let verified = reach.identity.connect(address, reach.network.connect(address));
         let mut connection = Connection::over(verified.await?);
-        let login = login.map(|login| ("AUTH", login.user(), login.password()));
+        let login = reach
+            .credentials
+            .as_ref()
+            .map(|login| ("AUTH", login.user(), login.password()));
         let hello = Request::read("HELLO").arg(3).arg(login);
         match connection.ask(&[&hello]).await? {
             Value::Map(_) if reach.database == 0 => Ok(connection),
@@ -148,7 +148,7 @@ impl Connection {
     async fn declare_importer(&mut self) -> io::Result<()> {
         let declare = Request::read("QUORATE BACKUP").arg("IMPORTER");
         match self.ask(&[&declare]).await? {
-            // An older node has no standbys that refuse writes, and a user without this right may still import into other clusters.
+            // A node of 0.4.0 has no standbys that refuse writes, and a user without this right may still import into other clusters.
             Value::Error(why) if !why.starts_with(b"ERR") && !why.starts_with(b"NOPERM") => {
                 Err(io::Error::other(String::from_utf8_lossy(&why).into_owned()))
             }

@@ -5,12 +5,8 @@
 //! mistakes; only TLS guards against a server that lies.
 //!
 //! The client and the tools must therefore open all connections through `Identity::connect`, and the proxy through `Identity::resumable`.
-//!
-//! Nodes before release 0.3.0 tell their cluster only in `INFO`, after the login. They are asked that way unless the cluster is known to have
-//! no such nodes. If the user may not run `INFO`, they are used only at the given addresses.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -19,10 +15,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::Instant;
 
 use super::decode::Decoder;
-use super::{Credentials, Request, Value};
+use super::{Request, Value};
 use quorate_host::Stream;
 
-/// Hexadecimal digits of a cluster's id. A node's `run_id` begins with them.
+/// Hexadecimal digits of a cluster's id.
 const ID_DIGITS: usize = 32;
 /// How errors begin if a server doesn't know a question, or doesn't answer it to this user. After others, such as `LOADING`, it is unusable.
 const DECLINED: [&str; 5] = [
@@ -45,8 +41,6 @@ pub struct Identity {
     succession: Option<Mutex<Succession>>,
     /// Whether connections may take the places that a node reserves for operators.
     is_of_operator: bool,
-    /// All nodes of the cluster answer `HELLO CLUSTER-ID`.
-    all_tell: AtomicBool,
 }
 
 /// What a client has seen since a node of its cluster last took a connection.
@@ -71,7 +65,6 @@ impl Identity {
             id: Mutex::default(),
             succession: None,
             is_of_operator: false,
-            all_tell: AtomicBool::new(false),
         }
     }
 
@@ -118,7 +111,6 @@ impl Identity {
             && let Some(meant) = self.id.lock().as_mut()
         {
             replace(meant, successor);
-            self.all_tell.store(false, Ordering::Relaxed);
         }
     }
 
@@ -177,20 +169,22 @@ impl Identity {
     /// Waits for a new connection to an address, and returns it if it leads to the cluster. The caller still has to log in.
     ///
     /// # Errors
-    /// [`io::ErrorKind::InvalidInput`] if the login is refused at a given address. Never at another one, where the server may be foreign.
+    /// The server can't be reached, or isn't of this cluster. Only a given address yields [`io::ErrorKind::InvalidInput`], which callers take
+    /// for a mistake of the user that no other node would accept.
     pub async fn connect(
         &self,
         address: &str,
-        login: Option<&Credentials>,
         connecting: impl Future<Output = io::Result<Stream>>,
     ) -> io::Result<Stream> {
         let is_given = self.is_given(address);
         if !is_given && self.id.lock().is_none() {
-            return Err(unverified());
+            return Err(io::Error::other(
+                "its cluster can't be verified, since no given address has led to a Quorate node",
+            ));
         }
         let verified = async {
             let mut stream = connecting.await?;
-            self.verify(&mut stream, is_given, login).await?;
+            self.verify(&mut stream, is_given).await?;
             io::Result::Ok(stream)
         };
         verified.await.map_err(|e| match e.kind() {
@@ -203,7 +197,7 @@ impl Identity {
         let hello = |word| Request::read("HELLO").arg(word);
         match ask(stream, hello("CLUSTER-ID")).await {
             Err(full) if self.is_of_operator && full.to_string().starts_with(TOO_MANY) => {
-                // Earlier releases have closed the connection by now. The first error says why.
+                // This fails if there is no place for operators either, or the server is a Redis. The first error says why.
                 ask(stream, hello("OPERATOR")).await.map_err(|_| full)?;
                 ask(stream, hello("CLUSTER-ID")).await
             }
@@ -211,41 +205,20 @@ impl Identity {
         }
     }
 
-    async fn verify(
-        &self,
-        stream: &mut Stream,
-        is_given: bool,
-        login: Option<&Credentials>,
-    ) -> io::Result<()> {
-        if let Some(answer) = self.ask_for_id(stream).await? {
-            let mut words = answer.split(' ');
-            if let Some(id) = words.next().filter(|id| id.len() == ID_DIGITS) {
+    async fn verify(&self, stream: &mut Stream, is_given: bool) -> io::Result<()> {
+        let answer = self.ask_for_id(stream).await?.unwrap_or_default();
+        match answer.split(' ').next().filter(|id| id.len() == ID_DIGITS) {
+            Some(id) => {
                 if is_given {
                     self.check_for_successor(stream, id).await?;
                 }
-                self.compare(id)?;
-                self.all_tell
-                    .fetch_or(words.next() == Some("all"), Ordering::Relaxed);
-                return Ok(());
+                self.compare(id)
             }
-        }
-        if self.all_tell.load(Ordering::Relaxed) {
-            return Err(no_member());
-        }
-        if let Some(login) = login {
-            ask(
-                stream,
-                Request::read("AUTH").arg((login.user(), login.password())),
-            )
-            .await?;
-        }
-        let info = ask(stream, Request::read("INFO").arg("server")).await?;
-        match info.as_deref().map(id_in) {
-            Some(Some(id)) => self.compare(id),
-            Some(None) if self.id.lock().is_some() => Err(no_member()),
-            // That may be a Redis, which `quorate bench` measures, too.
-            _ if is_given => Ok(()),
-            _ => Err(unverified()),
+            // No cluster is meant yet, and the user has named this server. It may be a Redis, which `quorate bench` measures, too.
+            None if is_given && self.id.lock().is_none() => Ok(()),
+            None => Err(io::Error::other(
+                "the server is not a Quorate node of this cluster",
+            )),
         }
     }
 
@@ -281,22 +254,6 @@ fn replace(meant: &mut String, successor: String) {
     *meant = successor;
 }
 
-fn no_member() -> io::Error {
-    io::Error::other("the server is not a Quorate node of this cluster")
-}
-
-fn unverified() -> io::Error {
-    io::Error::other(
-        "its cluster can't be verified: name this address, let the user run INFO, or upgrade the nodes",
-    )
-}
-
-/// The cluster's id in a reply to `INFO server`. `None`: the server isn't Quorate.
-fn id_in(info: &str) -> Option<&str> {
-    let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-    field("quorate_version:").and(field("run_id:"))?.get(..ID_DIGITS)
-}
-
 /// The text of the reply to a request. `None`: the server declines to answer.
 async fn ask(stream: &mut Stream, request: Request) -> io::Result<Option<String>> {
     let (mut out, mut input, mut decoder) =
@@ -324,8 +281,6 @@ async fn ask(stream: &mut Stream, request: Request) -> io::Result<Option<String>
     };
     if DECLINED.iter().any(|start| why.starts_with(start)) {
         Ok(None)
-    } else if why.starts_with("WRONGPASS") {
-        Err(io::Error::new(io::ErrorKind::InvalidInput, why))
     } else {
         Err(io::Error::other(why))
     }

@@ -359,11 +359,7 @@ impl Client {
             return Ok(status);
         }
         // An old cluster may not be sure that it hasn't forgotten the id, unless it hears that the id is too young for that.
-        match self.send(&[&request.arg("RECENT")], false).await {
-            // Releases before 0.4.0 don't know the option.
-            Err(Error::Invalid(_)) => Ok(status),
-            reply => String::from_reply(reply?),
-        }
+        String::from_reply(self.send(&[&request.arg("RECENT")], false).await?)
     }
 
     /// The status of the node that answers, as JSON: its version, peers, Raft groups and the ring.

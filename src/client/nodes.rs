@@ -417,7 +417,7 @@ impl Nodes {
         }
     }
 
-    /// Uses what a node has told of the leaders. Nodes of earlier releases can't tell.
+    /// Uses what a node has told of the leaders. An error reply changes nothing.
     fn adopt(&self, routes: super::Value) {
         let Ok((_, nodes, ranges)) = Routes::from_reply(routes) else {
             return;

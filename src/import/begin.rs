@@ -118,7 +118,7 @@ async fn remove_mark(job: &Job<'_>, takes_writes: bool) -> Result<(), Failed> {
     }
     if takes_writes {
         match set_standby("NO", job).await {
-            // An older release, or a user without the right. If the cluster is a standby nevertheless, it refuses the `DEL`.
+            // A node of 0.4.0, or a user without the right. If the cluster is a standby nevertheless, it refuses the `DEL`.
             Ok(()) | Err(Error::Invalid(_)) => {}
             Err(error) => return Err(error.into()),
         }

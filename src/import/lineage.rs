@@ -50,7 +50,7 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
     }
     let old = &mut source.masters[0].old;
     let cluster = cluster_id(old).await?;
-    if cluster.is_some() && cluster.map(in_hex) == job.target.cluster_id().await? {
+    if in_hex(cluster) == job.target.cluster_id().await? {
         return Err(Failed::told(
             "the old server is a node of the cluster that would be written to. Name the new cluster with --addr or --config",
         ));
@@ -72,23 +72,20 @@ pub(crate) async fn meet(source: &mut Source, resumed: Option<&Mark>, job: &Job<
         raise(version, job).await?;
     }
     // After a switch there and back, this cluster is the standby again.
-    note_replaced(cluster, "NO", job).await?;
+    note_replaced(Some(cluster), "NO", job).await?;
     source.set_lineage(Lineage {
         is_native: obstacle.is_none(),
         version,
-        cluster,
+        cluster: Some(cluster),
     });
     Ok(())
 }
 
-/// `None` for releases before 0.3.0, which no resumable connection can have used.
-async fn cluster_id(old: &mut Old) -> Result<Option<(u64, u64)>, Failed> {
-    let replies = old.ask(&[command(&["HELLO", "CLUSTER-ID"])]).await?;
-    let Some(Reply::BulkString(text)) = replies.first() else {
-        return Ok(None);
-    };
-    let half = |at: usize| u64::from_str_radix(std::str::from_utf8(text.get(at..at + 16)?).ok()?, 16).ok();
-    Ok(half(0).zip(half(16)))
+async fn cluster_id(old: &mut Old) -> Result<(u64, u64), Failed> {
+    let text = old.text(&["HELLO", "CLUSTER-ID"]).await?;
+    let half = |at: usize| u64::from_str_radix(text.get(at..at + 16)?, 16).ok();
+    let id = half(0).zip(half(16));
+    id.ok_or_else(|| Failed::told(format!("the old server replies {text:?} to HELLO CLUSTER-ID")))
 }
 
 fn in_hex((high, low): (u64, u64)) -> String {
@@ -183,7 +180,7 @@ pub(crate) async fn version(old: &mut Old, job: &Job<'_>) -> Option<(u64, Millis
     }
 }
 
-/// Begins a backup and ends it unread, which every release can do.
+/// Begins a backup and ends it unread, since its reply has the cluster's version.
 async fn version_of_backup(old: &mut Old) -> Result<u64, Failed> {
     let text = old.text(&["QUORATE", "BACKUP", "BEGIN"]).await?;
     let unexpected = || Failed::told("its reply to QUORATE BACKUP BEGIN has no version");

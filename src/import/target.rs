@@ -107,18 +107,11 @@ impl Target {
         Ok(())
     }
 
-    /// The cluster's id in hexadecimal digits. `None` for releases before 0.3.0.
-    pub(super) async fn cluster_id(&self) -> Result<Option<String>, Error> {
-        match self
-            .client(0)
-            .await?
-            .call::<String>(Request::read("HELLO").arg("CLUSTER-ID"))
-            .await
-        {
-            Ok(text) => Ok(text.split(' ').next().map(String::from)),
-            Err(Error::Invalid(_)) => Ok(None),
-            Err(error) => Err(error),
-        }
+    /// The cluster's id in hexadecimal digits.
+    pub(super) async fn cluster_id(&self) -> Result<String, Error> {
+        let hello = Request::read("HELLO").arg("CLUSTER-ID");
+        let text: String = self.client(0).await?.call(hello).await?;
+        Ok(text.split(' ').next().unwrap_or_default().into())
     }
 
     /// The number of keys in a database.

@@ -14,8 +14,8 @@ use crate::import::target::command;
 /// A node that takes longer to say that it is ready isn't used.
 const ANSWERS: Duration = Duration::from_secs(3);
 
-const NO_CHANGES: &str = "the old server is a Quorate that sends no changes to follow: it runs 0.1.0, or its upgrade is not final. \
-                          Finish the upgrade, or stop the writes and import without following";
+const NO_CHANGES: &str = "the old server is a Quorate that sends no changes to follow, since its upgrade is not final. Finish the \
+                          upgrade, or stop the writes and import without following";
 
 pub(super) struct Cluster {
     /// The addresses of the nodes that are known.

@@ -140,11 +140,7 @@ impl Server {
         let connecting = async {
             let stream = self.network.connect(&address);
             let stream = match self.identity.get() {
-                Some(identity) => {
-                    identity
-                        .connect(&address, self.credentials.as_ref(), stream)
-                        .await?
-                }
+                Some(identity) => identity.connect(&address, stream).await?,
                 None => stream.await?,
             };
             let mut link = Link {

@@ -24,12 +24,12 @@ struct Tunnelled {
 }
 
 impl Tunnelled {
-    fn new(release: fn(SocketAddr) -> To, user: &str, announced: To) -> Tunnelled {
+    fn new(user: &str, announced: To) -> Tunnelled {
         let (announced, runtime) = (Forward::new(announced), runtime());
         let nodes = announcing(&[announced.address]);
         assert!(say(nodes.address(1), user).is_ok());
         assert!(say(nodes.address(1), "ACL SETUSER default >closed").is_ok());
-        let tunnel = Forward::new(release(nodes.address(1)));
+        let tunnel = Forward::new(To::Node(nodes.address(1)));
         let client = eventually("the client connects", SOON, || {
             // Short, because the tests wait for calls to fail. Those that must succeed are repeated.
             let options = Options {
@@ -98,47 +98,17 @@ impl Tunnelled {
 fn foreign_servers_at_a_learned_address_get_no_command_and_no_password() {
     let (_cluster, other) = another();
     assert!(say(other, ALL_RIGHTS).is_ok());
-    let ours = Tunnelled::new(To::Node, FEW_RIGHTS, To::Node(other));
+    let ours = Tunnelled::new(FEW_RIGHTS, To::Node(other));
     ours.until_the_address_is_tried();
     ours.assert_works();
     ours.tunnel.point(To::Nothing);
-    for foreign in [To::Node(other), To::OldNode(other), redis()] {
+    for foreign in [To::Node(other), redis()] {
         ours.announced.point(foreign);
         ours.assert_unavailable();
     }
     assert_only_asked(&ours.announced);
     ours.announced.point(To::Node(ours.nodes.address(1)));
     ours.assert_works();
-}
-
-#[test]
-fn nodes_of_the_previous_release_are_verified_after_the_login() {
-    let (_cluster, other) = another();
-    let ours = Tunnelled::new(To::OldNode, ALL_RIGHTS, To::OldNode(other));
-    ours.until_the_address_is_tried();
-    ours.tunnel.point(To::Nothing);
-    // The other cluster refuses the password, which doesn't mean that it is wrong.
-    ours.assert_unavailable();
-    assert!(say(other, ALL_RIGHTS).is_ok());
-    for foreign in [To::OldNode(other), redis()] {
-        ours.announced.point(foreign);
-        ours.assert_unavailable();
-    }
-    for release in [To::OldNode, To::Node] {
-        ours.announced.point(release(ours.nodes.address(1)));
-        ours.assert_works();
-    }
-}
-
-#[test]
-fn a_user_who_cannot_verify_old_nodes_keeps_to_the_given_addresses() {
-    let (_cluster, other) = another();
-    assert!(say(other, FEW_RIGHTS).is_ok());
-    let ours = Tunnelled::new(To::OldNode, FEW_RIGHTS, To::OldNode(other));
-    ours.assert_works();
-    ours.tunnel.point(To::Nothing);
-    ours.assert_unavailable();
-    assert_only_asked(&ours.announced);
 }
 
 /// Lets a cluster say that it has replaced the one of `old`.
@@ -152,7 +122,7 @@ fn succeed(old: SocketAddr, new: SocketAddr) {
 fn a_foreign_cluster_at_a_given_address_gets_no_command_and_no_password() {
     let (_cluster, other) = another();
     assert!(say(other, ALL_RIGHTS).is_ok());
-    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    let ours = Tunnelled::new(ALL_RIGHTS, To::Nothing);
     ours.assert_works();
     let foreign = Forward::new(To::Node(other));
     ours.tunnel.point(To::Node(foreign.address));
@@ -179,7 +149,7 @@ fn a_foreign_cluster_at_a_given_address_gets_no_command_and_no_password() {
 fn a_client_follows_a_given_address_to_a_successor_only_when_its_own_cluster_is_gone() {
     let (_cluster, other) = another();
     assert!(say(other, ALL_RIGHTS).is_ok());
-    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Nothing);
+    let ours = Tunnelled::new(ALL_RIGHTS, To::Nothing);
     succeed(ours.nodes.address(1), other);
     ours.announced.point(To::Node(ours.nodes.address(1)));
     ours.until_the_address_is_tried();
@@ -228,7 +198,7 @@ fn a_write_that_may_have_reached_the_old_cluster_is_not_repeated_at_its_successo
 /// Fails if each call spends all its time on the silent address.
 #[test]
 fn a_silent_learned_address_does_not_keep_the_client_from_reconnecting() {
-    let ours = Tunnelled::new(To::Node, ALL_RIGHTS, To::Silence);
+    let ours = Tunnelled::new(ALL_RIGHTS, To::Silence);
     ours.until_the_address_is_tried();
     ours.tunnel.point(To::Node(ours.nodes.address(1)));
     ours.assert_works();

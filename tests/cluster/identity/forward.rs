@@ -15,8 +15,6 @@ use tokio::sync::watch;
 #[derive(Clone)]
 pub enum To {
     Node(SocketAddr),
-    /// A node that seems to run release 0.2.0: it doesn't understand `HELLO CLUSTER-ID`.
-    OldNode(SocketAddr),
     /// A server that gives the first reply whose word is in the request, and knows no other commands.
     Played(Vec<(&'static str, String)>),
     Silence,
@@ -101,15 +99,12 @@ async fn serve(mut client: TcpStream, to: To, heard: &Mutex<String>) -> io::Resu
                 replies.write_all(reply.as_bytes()).await?;
             }
         }
-        To::Node(node) | To::OldNode(node) => {
+        To::Node(node) => {
             let mut node = TcpStream::connect(node).await?;
             node.set_nodelay(true)?;
             let (mut from_node, mut to_node) = node.split();
             let sending = async {
-                while let Some(mut bytes) = next(&mut requests, heard).await {
-                    if matches!(to, To::OldNode(_)) && bytes.ends_with(b"CLUSTER-ID\r\n") {
-                        bytes = b"HELLO UNKNOWN\r\n".into();
-                    }
+                while let Some(bytes) = next(&mut requests, heard).await {
                     to_node.write_all(&bytes).await?;
                 }
                 io::Result::Ok(())

@@ -79,7 +79,6 @@ fn redis() -> To {
             "-ERR Protocol version is not an integer or out of range\r\n".into(),
         ),
         ("HELLO", "%0\r\n".into()),
-        ("INFO", bulk(&format!("run_id:{:040}\r\n", 7))),
         ("", "+OK\r\n".into()),
     ])
 }
