@@ -83,13 +83,6 @@ pub fn run(options: &HealthOptions) -> ExitCode {
         .block_on(asking)
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     match answer {
-        Ok((false, text)) if text.is_empty() => {
-            out::error(format_args!(
-                "{}: the node's release doesn't have this check",
-                door.address
-            ));
-            ExitCode::FAILURE
-        }
         Ok((is_healthy, text)) if out::print(&text) && is_healthy => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,
         // TLS gives this kind when the node refuses the certificate of this side, which only a living one can do.

@@ -133,15 +133,10 @@ async fn ask_once(nodes: &Nodes) -> Vec<(String, Result<Value, String>)> {
     join_all(asked).await
 }
 
-/// How many failures the cluster can survive. Nodes of 0.3.0 don't tell their voters, so the one that sees it worst counts then.
+/// How many failures the cluster can survive. `None`: no node answers.
 fn survives(answers: &Answers, verdict: &Verdict) -> Option<String> {
-    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let told = there.filter_map(|status| status["survives"].as_u64().zip(status["replication"].as_u64()));
-    let (worst, replicas) = told.min()?;
-    Some(survival(
-        replicas,
-        verdict.survives.map_or(worst, |count| count as u64),
-    ))
+    let replicas = statuses(answers).filter_map(|status| status["replication"].as_u64());
+    Some(survival(replicas.min()?, verdict.survives.unwrap_or(0) as u64))
 }
 
 /// Which zones the cluster can do without, if it has several.
@@ -198,7 +193,7 @@ async fn status(nodes: &Nodes, address: &str) -> Result<Value, String> {
     }
 }
 
-/// Refuses the status of a node whose cluster has another name. Nodes of an older release don't tell it.
+/// Refuses the status of a node whose cluster has another name.
 fn of_cluster(status: Value, name: Option<&str>) -> Result<Value, String> {
     if let Some((found, wanted)) = status["cluster_name"].as_str().zip(name)
         && found != wanted
@@ -219,6 +214,11 @@ fn is_about_rights(why: &str) -> bool {
 /// The status that each address returned, or why it didn't.
 type Answers = [(String, Result<Value, String>)];
 
+/// The statuses of the nodes that have answered.
+fn statuses(answers: &Answers) -> impl Iterator<Item = &Value> + Clone {
+    answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
+}
+
 /// Removes the default addresses for which the cluster has no node.
 fn leave_out_absent(answers: &mut Vec<(String, Result<Value, String>)>) {
     let there = answers.iter().find_map(|(_, answer)| answer.as_ref().ok());
@@ -230,7 +230,7 @@ fn leave_out_absent(answers: &mut Vec<(String, Result<Value, String>)>) {
 /// For each group, the ids of its replicas' nodes with the group's status as that node reports it.
 fn groups(answers: &Answers) -> BTreeMap<String, Vec<(u64, &Value)>> {
     let mut groups: BTreeMap<String, Vec<(u64, &Value)>> = BTreeMap::new();
-    for status in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
+    for status in statuses(answers) {
         let node = status["node"].as_u64().unwrap_or(0);
         for group in status["groups"].as_array().into_iter().flatten() {
             let name = group["group"].as_str().unwrap_or("?").to_string();
@@ -409,7 +409,6 @@ mod tests {
         let status = || json!({"cluster_name": "test"});
         assert!(of_cluster(status(), Some("shop")).is_err());
         assert!(of_cluster(status(), Some("test")).is_ok() && of_cluster(status(), None).is_ok());
-        assert!(of_cluster(json!({}), Some("shop")).is_ok());
     }
 
     #[test]

@@ -37,9 +37,7 @@ struct Begun {
     time: u64,
     version: u64,
     databases: u16,
-    /// Nodes of an older release don't tell them.
-    settings: Option<BTreeMap<String, String>>,
-    #[serde(default)]
+    settings: BTreeMap<String, String>,
     feeds: Vec<FeedPosition>,
     shards: Vec<Copied>,
 }
@@ -61,8 +59,7 @@ struct Copied {
     program: String,
     /// The name of the copy.
     copy: String,
-    /// See [`FileFacts::ahead_ms`]. Nodes of an older release don't tell it.
-    #[serde(default)]
+    /// See [`FileFacts::ahead_ms`].
     ahead_ms: u64,
 }
 
@@ -121,7 +118,7 @@ pub async fn take<'a>(
         version: begun.version,
         files,
         users,
-        settings: begun.settings,
+        settings: Some(begun.settings),
         feeds: begun.feeds,
     };
     Ok(Some((unfinished, manifest)))
@@ -131,17 +128,13 @@ pub async fn take<'a>(
 async fn keep_copies(client: &Client, begun: &Begun) -> Infallible {
     loop {
         tokio::time::sleep(KEEP_EVERY).await;
-        // Nodes of release 0.3 don't know the command. If a copy is lost, fetching it fails and says so.
+        // After a failure, the next try is still in time. If a copy is lost, fetching it fails and says so.
         drop(client.command(&begun.command("KEEP"), false).await);
     }
 }
 
 /// Tells the cluster that a backup is complete, so that it can report the backup's age.
 pub async fn record(options: &NodeOptions, nodes: &Nodes, manifest: &Manifest) -> Result<(), String> {
-    // An older release records none.
-    if manifest.settings.is_none() {
-        return Ok(());
-    }
     let client = nodes
         .client(&options.reach(nodes).await?, Options::default())
         .await?;

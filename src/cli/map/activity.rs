@@ -195,7 +195,7 @@ mod tests {
                 {"prefix": "", "db": 1, "keys": 1, "bytes": 1024, "exact": true},
             ],
             "largest": [{"key": "k", "truncated": true, "db": 1, "type": "string", "elements": null, "bytes": 1024}],
-            "missing": [{"shard": "shard-2", "why": "older release"}],
+            "missing": [{"shard": "shard-2", "why": "still counting"}],
         });
         let expected = "\
 9 keys that you may read take an estimated 4 KiB for one replica. Counted 2 s ago.
@@ -207,7 +207,7 @@ a:            0   ≥ 8  ≥ 3 KiB  ≥ 75 %
 key  db  type    elements  memory
 k…    1  string         -   1 KiB
 
-Without shard-2 (older release).
+Without shard-2 (still counting).
 ";
         assert_eq!(show_keys(&reply), (expected.into(), INCOMPLETE));
     }

@@ -132,11 +132,6 @@ impl<'a> Cluster<'a> {
             let mut failed = Vec::new();
             for address in self.options.reach(&self.nodes).await? {
                 match self.nodes.ask_for_maps(&address, request, TIMEOUT).await {
-                    Ok(Frame::SimpleError { data, .. }) if data.starts_with("ERR unknown subcommand") => {
-                        failed.push(format!(
-                            "{address}: its release lacks this command, so name a node that is upgraded"
-                        ));
-                    }
                     Ok(Frame::SimpleError { data, .. }) => {
                         let why = data.to_string();
                         return Err(why.strip_prefix("ERR ").unwrap_or(&why).into());

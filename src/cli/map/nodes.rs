@@ -3,9 +3,6 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
-use quorate::cluster::Report;
-use quorate::cluster::findings::labels_of;
-use serde::Deserialize;
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
@@ -86,12 +83,6 @@ fn show(rows: &Value) -> (String, u8) {
     (table.to_string(), code)
 }
 
-/// A node of 0.3.0 sends no labels, but a part of each report.
-fn labels(row: &Value) -> Vec<String> {
-    let own = || labels_of(&Report::deserialize(row).unwrap_or_default());
-    Vec::deserialize(&row["labels"]).unwrap_or_else(|_| own())
-}
-
 /// Whether a node leaves or is away, and what is wrong with it. `up`: none of that.
 fn state(row: &Value) -> String {
     let mut all = Vec::new();
@@ -100,8 +91,9 @@ fn state(row: &Value) -> String {
         let replicas = if left == 1 { "replica" } else { "replicas" };
         all.push(format!("leaving: {left} {replicas} left"));
     }
+    let labels = row["labels"].as_array().into_iter().flatten();
     match row["state"].as_str() {
-        Some("up") => all.extend(labels(row).iter().map(|label| in_capitals(label))),
+        Some("up") => all.extend(labels.filter_map(Value::as_str).map(in_capitals)),
         Some("away") => all.push(format!("down for {}", span(&row["away_ms"]))),
         _ => all.push("no answer".into()),
     }
@@ -122,7 +114,7 @@ mod tests {
         let up = json!({
             "id": 1, "state": "up", "away_ms": null, "leaves": false, "replicas": 7, "client": "db1:7001", "peer": "db1:7101", "zone": "a",
             "leads": 3, "version": "0.1.0", "memory": {"used": 3 << 20, "full": false}, "disk": {"free": 5_u64 << 30, "refuses": false},
-            "refilling": false, "clock_off_s": null
+            "labels": []
         });
         let mut leaves = up.clone();
         leaves["id"] = json!(12);
@@ -147,7 +139,7 @@ node  clients   peers     zone  version  replicas  leaders  memory  disk free  s
     fn a_node_may_leave_and_have_problems() {
         let gone = json!({"state": "away", "away_ms": 9_000, "leaves": true, "replicas": 1});
         assert_eq!(state(&gone), "leaving: 1 replica left, down for 9 s");
-        let refilling = json!({"state": "up", "refilling": true, "disk": {"refuses": true}});
+        let refilling = json!({"state": "up", "labels": ["disk full", "refilling"]});
         assert_eq!(state(&refilling), "DISK FULL, REFILLING");
         assert_eq!(state(&json!({"state": "silent"})), "no answer");
     }

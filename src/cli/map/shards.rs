@@ -128,9 +128,7 @@ fn show(rows: &Value) -> (String, u8) {
 fn mode_and_actions(rows: &Value) -> String {
     let mode = match rows[0]["mode"].as_str() {
         Some("auto") => "The cluster chooses its number of shards.",
-        Some(_) => "The number of shards is fixed. `quorate shards set auto` lets the cluster choose it.",
-        // The node runs an older release.
-        None => return String::new(),
+        _ => "The number of shards is fixed. `quorate shards set auto` lets the cluster choose it.",
     };
     let actions = rows
         .as_array()
@@ -168,7 +166,7 @@ mod tests {
             {"to": 4, "slots": 1536, "age_ms": null, "progress": "", "waits_for": "its turn"}
         ]);
         let first = json!({
-            "shard": 0, "leader": 1, "slots": 4096, "keys": 250_000, "bytes": 80 << 20, "writes": 1200, "gives": gives
+            "shard": 0, "leader": 1, "slots": 4096, "keys": 250_000, "bytes": 80 << 20, "writes": 1200, "gives": gives, "mode": "fixed"
         });
         let mut new = json!({
             "shard": 4, "leader": 2, "slots": 0, "keys": 0, "bytes": 0, "writes": 0, "gives": []
@@ -182,6 +180,8 @@ shard  leader  slots    keys  memory  writes/s
 from  to  slots  for  progress       waits for
    0   4    512  3 s  12 MiB copied  -
    0   4   1536    -  -              its turn
+
+The number of shards is fixed. `quorate shards set auto` lets the cluster choose it.
 ";
         assert_eq!((text.as_str(), code), (expected, UNDER_WAY));
         assert_eq!(show(&json!([new])).1, 0);

@@ -1,4 +1,4 @@
-//! Gathers the facts about a cluster from the answers of its nodes. Fields that a node's release doesn't have count as empty.
+//! Gathers the facts about a cluster from the answers of its nodes. Fields that a node of 0.4.0 lacks count as empty.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,11 +8,7 @@ use quorate::cluster::findings::{Contact, Facts, FullGroup, LostGroup, Member, N
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Answers, groups, leaderless};
-
-fn statuses(answers: &Answers) -> impl Iterator<Item = &Value> + Clone {
-    answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
-}
+use super::{Answers, groups, statuses};
 
 fn read<T: DeserializeOwned + Default>(field: &Value) -> T {
     T::deserialize(field).unwrap_or_default()
@@ -47,12 +43,7 @@ pub fn gather(answers: &Answers, addresses: &[String], ids: &[u64]) -> Facts {
         }
     }
     // A node that is cut off may have an old map.
-    let best = statuses(answers).max_by_key(|status| {
-        (
-            status["quorums"].is_array(),
-            status["connected"].as_array().map(Vec::len),
-        )
-    });
+    let best = statuses(answers).max_by_key(|status| status["connected"].as_array().map(Vec::len));
     let best = best.unwrap_or(&Value::Null);
     let mut zones: BTreeMap<u64, String> = read(&best["zones"]);
     let mut with_zone = |id| {
@@ -146,7 +137,7 @@ pub fn missing_newcomers(answers: &Answers) -> BTreeMap<u64, String> {
 
 /// The groups that nobody archives, as all nodes say. One that is cut off hears of no archive but its own.
 fn unarchived(answers: &Answers) -> Vec<String> {
-    let told = statuses(answers).filter_map(|status| read::<Option<Vec<String>>>(&status["unarchived"]));
+    let told = statuses(answers).map(|status| read::<Vec<String>>(&status["unarchived"]));
     let by_all = told.reduce(|all, one| all.into_iter().filter(|group| one.contains(group)).collect());
     by_all.unwrap_or_default()
 }
@@ -171,14 +162,6 @@ fn lost(answers: &Answers) -> Vec<LostGroup> {
         if group.absent.len() < known.absent.len() {
             *known = group;
         }
-    }
-    // Nodes of an older release tell only of their replicas.
-    for group in leaderless(answers) {
-        let unknown = LostGroup {
-            group: group.clone(),
-            ..LostGroup::default()
-        };
-        told.entry(group).or_insert((0, unknown)).0 = there;
     }
     let by_all = told.into_values().filter(|(by, _)| *by == there);
     by_all.map(|(_, group)| group).collect()

@@ -5,12 +5,8 @@ use std::collections::BTreeMap;
 use futures::future::join_all;
 use serde_json::Value;
 
-use super::{Answers, facts, status};
+use super::{Answers, facts, status, statuses};
 use crate::cli::nodes::Nodes;
-
-fn statuses(answers: &Answers) -> impl Iterator<Item = &Value> {
-    answers.iter().filter_map(|(_, answer)| answer.as_ref().ok())
-}
 
 /// The ids and addresses of nodes that were not asked. Nodes that joined later and are down are among the problems already.
 fn unasked(answers: &Answers) -> BTreeMap<u64, String> {

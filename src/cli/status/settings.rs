@@ -4,15 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::Answers;
+use super::{Answers, statuses};
 use crate::cli::reply::cell;
 use crate::cli::table::Table;
 
 /// The text begins with an empty line, unless it is empty.
 pub fn text(answers: &Answers) -> String {
-    // Nodes of an older release tell no settings.
-    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let there: Vec<&Value> = there.filter(|status| status["settings"].is_array()).collect();
+    let there: Vec<&Value> = statuses(answers).collect();
     let age = there
         .iter()
         .filter_map(|status| status["backup_age_s"].as_u64())
