@@ -28,7 +28,7 @@ from support.kubernetes import APPS, BATCH, CORE, ControlPlane
 from support.pods import PASSWORD, Pods
 from support.wait import wait_until
 
-RELEASE_0_3 = "cbcbbb2"
+PREVIOUS_RELEASE = "39d075c5"  # 0.4.0
 KEYS = {f"key:{number}": f"value {number}" for number in range(100)}
 
 
@@ -102,27 +102,28 @@ class Operator:
         return dict(zip(names, self.client(pod).mget(names), strict=True))
 
 
-def a_release_of_0_3_is_upgraded_and_rolled_back(operator: Operator) -> None:
+def the_previous_release_is_upgraded_and_rolled_back(operator: Operator) -> None:
     folder = operator.pods.folder
-    archive = subprocess.run(["git", "archive", RELEASE_0_3, "."], cwd=CHART, capture_output=True, check=False)
-    assert archive.returncode == 0, f"this test needs the commit {RELEASE_0_3}, so run `git fetch --unshallow`: {archive.stderr!r}"
+    archive = subprocess.run(["git", "archive", PREVIOUS_RELEASE, "."], cwd=CHART, capture_output=True, check=False)
+    assert archive.returncode == 0, f"this test needs the commit {PREVIOUS_RELEASE}, so run `git fetch --unshallow`: {archive.stderr!r}"
     (folder / "old").mkdir()
     subprocess.run(["tar", "-x"], input=archive.stdout, cwd=folder / "old", check=True)
     # Helm 3 applied on the client's side.
     operator.install("--server-side=false --set upgradeUnready=true,backup.claim=backups", folder / "old")
-    names = container_of(operator.workload())["env"]
+    installed = container_of(operator.workload())
     operator.kubelet.down = {2}
     operator.wait_ready(2)
     operator.fails("", "a node is not ready")
     operator.kubelet.down = set()
     operator.wait_ready()
     before = operator.uids()
-    operator.upgrade()
+    operator.upgrade("--set image=example.com/quorate:2")
     operator.wait_ready()
-    assert all(one in container_of(operator.workload())["env"] for one in names) and not before.items() & operator.uids().items()
+    assert all(one in container_of(operator.workload())["env"] for one in installed["env"])
+    assert not before.items() & operator.uids().items()
     operator.run(f"helm rollback {RELEASE}")
     operator.wait_ready()
-    equal(container_of(operator.workload())["env"], names)
+    equal(container_of(operator.workload()), installed)
     equal(operator.keys(), KEYS)
 
 
@@ -242,7 +243,7 @@ def a_joined_survivor_starts_before_the_first_pod(operator: Operator) -> None:
 
 
 TESTS = (
-    a_release_of_0_3_is_upgraded_and_rolled_back,
+    the_previous_release_is_upgraded_and_rolled_back,
     an_override_counts_for_one_upgrade,
     volumes_grow_without_a_restart,
     a_restore_from_a_bucket_runs_once,

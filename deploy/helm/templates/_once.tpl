@@ -7,7 +7,7 @@ that upgrade would come as a surprise.
 {{- define "quorate.overrides" -}}
 {{- $value := get .root.Values .name }}
 {{- $now := .root.Release.Revision }}
-{{- /* Chart 0.3.0 took true for upgradeUnready. That counts if the installed release says that it hasn't got it, so it isn't reused. */}}
+{{- /* upgradeUnready may also be true. That counts only if the installed release says that it hasn't got it, so it isn't reused. */}}
 {{- if kindIs "bool" $value }}
 {{- $installed := lookup "apps/v1" "StatefulSet" .root.Release.Namespace .root.Release.Name }}
 {{- if and $value (eq (dig "metadata" "annotations" "quorate/upgrade-unready" "" $installed) "false") }}true{{ end }}
