@@ -8,7 +8,7 @@ use quorate::cluster::findings::{Contact, Facts, FullGroup, LostGroup, Member, N
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Answers, groups, statuses};
+use super::{Answers, groups, leaderless, statuses};
 
 fn read<T: DeserializeOwned + Default>(field: &Value) -> T {
     T::deserialize(field).unwrap_or_default()
@@ -162,6 +162,14 @@ fn lost(answers: &Answers) -> Vec<LostGroup> {
         if group.absent.len() < known.absent.len() {
             *known = group;
         }
+    }
+    // If none of a group's replicas knows a leader, that counts even if a node without a replica still names one.
+    for group in leaderless(answers) {
+        let unknown = LostGroup {
+            group: group.clone(),
+            ..LostGroup::default()
+        };
+        told.entry(group).or_insert((0, unknown)).0 = there;
     }
     let by_all = told.into_values().filter(|(by, _)| *by == there);
     by_all.map(|(_, group)| group).collect()
