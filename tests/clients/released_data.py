@@ -1,38 +1,30 @@
 #!/usr/bin/env python3
-"""Data directories of released versions: this version must open them, and give the same answers.
+"""Data directories, backups and archives of released versions: this version must open them, and give the same answers.
 
-    QUORATE_BIN=target/debug/quorate python tests/clients/released_data.py
+    QUORATE_BIN=target/debug/quorate python tests/clients/released_data.py [RELEASE…]
 
-For each tests/released/data-*.tar.xz, it starts three processes on the unpacked directories and compares all answers with expected.txt. It
-does that again after the nodes were killed and have read data that they wrote themselves. Needs the package `redis`.
-
-Release aaff6da wrote its archive by `data.py write`. Releases d4924c4 and cbcbbb2 opened that data and wrote new snapshots of it, as
-CONTRIBUTING.md describes.
+For each release in tests/released, it starts three processes on the unpacked directories and compares all answers with the recorded ones. It
+does that again after the nodes were killed and have read data that they wrote themselves. Then it restores the release's backup into a new
+cluster, and one that it makes from the release's archive into another. Needs the package `redis`.
 """
 
+import contextlib
+import os
 import pathlib
-import re
 import subprocess
 import sys
-import tarfile
 import tempfile
 
 import redis
 
-from support.nodes import ROOT, Nodes
+from support.nodes import Nodes, with_memcached
+from support.released import FOLDER, RELEASES, unpack, wrong_answers
+from support.wait import wait_until
 
-RELEASED = ROOT / "tests/released"
 # Only its cluster follows rules without XDELAY and the newer policies. The oldest data has no cluster map, and so gets the newest rules.
-WITH_OLD_RULES = "data-d4924c4.tar.xz"
-
-
-def check(nodes):
-    """Whether every answer is the recorded one. First deletes the keys that `wait_ready` has written."""
-    client = redis.Redis(port=nodes.ports[0])
-    client.delete(*client.keys("ready:*"))
-    memcached = re.search(r'^memcached\s*=\s*"127\.0\.0\.1:(\d+)"', nodes.config.read_text(), re.MULTILINE)
-    command = [sys.executable, RELEASED / "data.py", "check", str(nodes.ports[0]), memcached[1]]
-    return subprocess.run(command, check=False).returncode == 0
+WITH_OLD_RULES = "d4924c4"
+WITHOUT_BACKUPS = "aaff6da"
+FIRST_WITH_A_FEED = "9d3a160"
 
 
 def has_new_policies_after_the_upgrade(nodes):
@@ -59,38 +51,71 @@ def refuses_new_commands_alone(nodes):
     assert (before, after) == (True, 1) and str(refused).startswith("the command needs an upgrade"), (before, refused, after)
 
 
-def opens(archive, folder):
-    with tarfile.open(archive) as data:
-        data.extractall(folder)
-    for node in (1, 2, 3):
-        (folder / f"quorate-data/node-{node}").rename(folder / f"data{node}")
-    nodes = Nodes(folder, lambda text: text.replace('# memcached = ', 'memcached = '), kills=True)
+def feed_goes_on(nodes):
+    client = redis.Redis(port=nodes.ports[0], db=7)
+    client.set("doc:after-the-upgrade", 1)
+    wait_until("the feed has the new key", lambda: "after-the-upgrade" in repr(client.xrevrange("feed", count=1)))
+
+
+@contextlib.contextmanager
+def cluster(folder, kills=False):
+    folder.mkdir(exist_ok=True)
+    nodes = Nodes(folder, with_memcached, kills)
     try:
-        first = check(nodes)
+        yield nodes
+    finally:
+        nodes.stop()
+
+
+def quorate(*words):
+    done = subprocess.run([os.environ["QUORATE_BIN"], *words], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done
+
+
+def open_directories(release, folder):
+    with cluster(folder, kills=True) as nodes:
+        wrong = wrong_answers(nodes, release)
         for node in (1, 2, 3):
             nodes.kill(node)
         for node in (1, 2, 3):
             nodes.start(node)
         nodes.wait_ready()
-        second = check(nodes)
-        if archive.name == WITH_OLD_RULES:
+        wrong += wrong_answers(nodes, release)
+        if release == WITH_OLD_RULES:
             refuses_new_commands_alone(nodes)
             has_new_policies_after_the_upgrade(nodes)
-        return first and second
-    finally:
-        nodes.stop()
+        if RELEASES.index(release) >= RELEASES.index(FIRST_WITH_A_FEED):
+            feed_goes_on(nodes)
+        return wrong
+
+
+def restore(release, backup):
+    with cluster(backup.with_name(f"restored-{backup.name}")) as nodes:
+        nodes.delete_ready_keys()
+        quorate("restore", backup, "--addr", f"127.0.0.1:{nodes.ports[0]}")
+        return wrong_answers(nodes, release, restored=True)
+
+
+def cases(release, folder):
+    """Yields the name and the wrong answers of each."""
+    unpack(release, folder)
+    yield "data directories", open_directories(release, folder)
+    if release != WITHOUT_BACKUPS:
+        yield "backup", restore(release, folder / "backup")
+        quorate("backup", "replay", folder / "replayed", "--archive", folder / "archive")
+        yield "archive", restore(release, folder / "replayed")
 
 
 def main():
-    archives = sorted(RELEASED.glob("data-*.tar.xz"))
-    assert archives, f"no data in {RELEASED}"
-    failed = 0
-    for archive in archives:
+    kept = {path.name for path in FOLDER.glob("data-*")}
+    assert kept == {f"data-{release}.tar.xz" for release in RELEASES}, f"RELEASES in support/released.py must list {kept}"
+    passed = failed = 0
+    for release in sys.argv[1:] or RELEASES:
         with tempfile.TemporaryDirectory() as folder:
-            whole = opens(archive, pathlib.Path(folder))
-        failed += not whole
-        print(f"{archive.name}: {'ok' if whole else 'FAILED'}", flush=True)
-    print(f"{len(archives) - failed} passed, {failed} failed")
+            for name, wrong in cases(release, pathlib.Path(folder)):
+                passed, failed = passed + (not wrong), failed + bool(wrong)
+                print(f"{release}, {name}: {f'FAILED with {len(wrong)} wrong answers' if wrong else 'ok'}", *wrong[:20], sep="\n  ", flush=True)
+    print(f"{passed} passed, {failed} failed")
     sys.exit(failed > 0)
 
 

@@ -15,6 +15,7 @@ from support.wait import wait_until
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 NODES = 3
 STOP_SECONDS = 30
+READY_KEYS = [f"ready:{n}" for n in range(12)]
 
 
 def without_elections(text):
@@ -57,8 +58,11 @@ class Nodes:
             self.stop()
             raise
 
+    def program(self, node):
+        return os.environ["QUORATE_BIN"]
+
     def start(self, node):
-        command = [os.environ["QUORATE_BIN"], "server", "--config", self.config, "--node", str(node)]
+        command = [self.program(node), "server", "--config", self.config, "--node", str(node)]
         command += ["--data-dir", self.folder / f"data{node}"]
         with open(self.folder / f"node{node}.log", "ab") as log:
             self.processes[node] = subprocess.Popen(command, stdout=log, stderr=log)
@@ -80,9 +84,13 @@ class Nodes:
         """Whether a node can write 12 keys, which probably lie on all shards."""
         try:
             client = redis.Redis(port=port)
-            return all(client.set(f"ready:{n}", 1) for n in range(12))
+            return all(client.set(key, 1) for key in READY_KEYS)
         except redis.RedisError:
             return False
+
+    def delete_ready_keys(self):
+        """Deletes the keys that `wait_ready` has written."""
+        redis.Redis(port=self.ports[0]).delete(*READY_KEYS)
 
     def leads(self, node):
         """Whether a node leads a shard, according to its status."""
