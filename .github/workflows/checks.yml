@@ -29,7 +29,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-          # tests/long upgrades from the Helm chart of an earlier release.
+          # tests/long upgrades from the program and the Helm chart of earlier releases.
           fetch-depth: ${{ matrix.script == 'tests/long' && '0' || '1' }}
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE" && rustup component add clippy rustfmt
       - uses: actions/setup-go@v6
