@@ -203,7 +203,7 @@ class Cluster(Nodes):
 def start_proxy(stack, cluster):
     """Starts the old proxy, and returns its port."""
     port = free_port()
-    command = [cluster.releases["old"], "proxy", "--listen", str(port), "--addr", ",".join(cluster.addresses), "--deadline", str(bank.TIMEOUT_SECONDS)]
+    command = [cluster.releases["old"], "proxy", "--listen", str(port), "--addr", ",".join(cluster.addresses), "--deadline", str(bank.DEADLINE_SECONDS)]
     proxy = stack.enter_context(subprocess.Popen([*command, "--log", "error"], stdout=subprocess.DEVNULL))
     stack.callback(proxy.kill)
     cluster.wait("the proxy answers", bank.connect(port).ping)
@@ -222,7 +222,7 @@ def open_bank(cluster):
 def make_clients(stack, cluster):
     def package(first):
         nodes = cluster.addresses[first:] + cluster.addresses[:first]
-        return old_package.Redis(nodes, db=bank.DATABASE, decode_responses=True, deadline=bank.TIMEOUT_SECONDS)
+        return old_package.Redis(nodes, db=bank.DATABASE, decode_responses=True, deadline=bank.DEADLINE_SECONDS)
 
     old_package = importlib.import_module("quorate")
     equal(pathlib.Path(old_package.__file__).parents[1], previous_release.python_package())
@@ -239,7 +239,7 @@ def make_clients(stack, cluster):
     clients += [bank.Auditor(f"auditor-{name}", client) for name, resumes, client in ways if not resumes]
     clients.append(bank.RepeatingTeller("repeater", [bank.connect(port, username="teller", password="not-a-secret") for port in cluster.ports]))
     for library, program in previous_release.drivers(cluster.folder).items():
-        driver = Driver(program, {"nodes": cluster.addresses, "db": bank.DATABASE, "deadline_ms": bank.TIMEOUT_SECONDS * 1000})
+        driver = Driver(program, {"nodes": cluster.addresses, "db": bank.DATABASE, "deadline_ms": bank.DEADLINE_SECONDS * 1000})
         stack.callback(driver.close)
         clients.append(bank.DriverTeller(library, driver))
     return clients

@@ -29,7 +29,9 @@ REST_FACTOR = 10
 LONGEST_REST_SECONDS = 10
 REST_AFTER_ERROR_SECONDS = 0.2
 BLOCK_SECONDS = 2
-TIMEOUT_SECONDS = 50
+# For the proxy and the packages. It is less than the time for which support/drivers.py waits, so that their own error is shown.
+DEADLINE_SECONDS = 50
+TIMEOUT_SECONDS = 120
 # What a plain connection may be told while nodes stop and leaders change.
 PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "UNKNOWN")
 
