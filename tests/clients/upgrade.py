@@ -314,7 +314,7 @@ def run(stack, is_finalized):
                 print(f"{client.name}: {client.done}, {len(client.errors)} errors, the last {client.errors[-1:]}")
         raise
     outcomes = collections.Counter(transfer.runs for transfer in load.transfers())
-    print(f"transfers: {outcomes[1,]} acknowledged, {outcomes[0,]} in conflict, {outcomes[0, 1]} with an error")
+    print(f"transfers: {outcomes[1,]} acknowledged, {outcomes[0,]} in conflict or too slow, {outcomes[0, 1]} with an error")
     return faults
 
 

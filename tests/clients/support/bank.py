@@ -33,7 +33,7 @@ BLOCK_SECONDS = 2
 DEADLINE_SECONDS = 50
 TIMEOUT_SECONDS = 120
 # What a plain connection may be told while nodes stop and leaders change.
-PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "UNKNOWN")
+PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "ABORTED")
 
 
 def connect(port, **options):
@@ -95,7 +95,13 @@ class Teller(Client):
         kind = min(self.done, key=lambda kind: (self.done[kind], self.random.random()))
         transfer = Transfer(*self.random.sample(ACCOUNTS, 2), self.random.randint(1, 99), f"receipt:{self.name}:{len(self.transfers)}")
         self.transfers.append(transfer)
-        reply = getattr(self, kind)(transfer)
+        try:
+            reply = getattr(self, kind)(transfer)
+        except redis.RedisError as error:
+            # On a slow machine, any transaction may exceed its time limit. It must then have no effect.
+            if "ABORTED it took too long" not in str(error):
+                raise
+            reply = None
         assert reply in (1, None), f"{transfer} by {kind} got {reply!r}"
         transfer.runs = (reply or 0,)
         self.done[kind] += reply or 0
