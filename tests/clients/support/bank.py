@@ -32,8 +32,8 @@ BLOCK_SECONDS = 2
 # For the proxy and the packages. It is less than the time for which support/drivers.py waits, so that their own error is shown.
 DEADLINE_SECONDS = 50
 TIMEOUT_SECONDS = 120
-# What a plain connection may be told while nodes stop and leaders change.
-PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "ABORTED")
+# What a plain connection may be told while nodes stop and leaders change. The last one is from QUORATE UPGRADE.
+PASSING_ERRORS = ("TRYAGAIN", "CLUSTERDOWN", "UNKNOWN", "ABORTED", "the cluster map can't be read")
 
 
 def connect(port, **options):
