@@ -11,13 +11,13 @@ const SIGPROF: i32 = 27;
 const ITIMER_PROF: i32 = 2;
 const TICK_MICROS: i64 = 1000;
 
-struct Held {
+struct HeldLock {
     address: Cell<usize>,
     name: Cell<&'static str>,
 }
 
 std::thread_local! {
-    static HELD: [Held; 8] = const { [const { Held { address: Cell::new(0), name: Cell::new("") } }; 8] };
+    static HELD: [HeldLock; 8] = const { [const { HeldLock { address: Cell::new(0), name: Cell::new("") } }; 8] };
 }
 
 extern "C" {

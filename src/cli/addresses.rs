@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate::config::{ConfigFile, Way};
+use quorate::config::{ClientEndpoints, ConfigFile};
 use quorate::host::tls::{FileError, TlsFiles};
 
 /// The first nodes of `quorate dev` and `quorate init`.
@@ -93,7 +93,7 @@ impl AddressOptions {
     ///
     /// # Errors
     /// Text for the user: the config file or an option is wrong.
-    pub fn way(&self) -> Result<(Way, Option<&str>, Option<TlsFiles>), String> {
+    pub fn way(&self) -> Result<(ClientEndpoints, Option<&str>, Option<TlsFiles>), String> {
         let TlsOptions {
             tls,
             cacert,
@@ -135,7 +135,7 @@ impl AddressOptions {
     }
 
     /// The way to the nodes in --addr, or to the default ones, and the user in an address.
-    fn given(&self) -> Result<(Way, Option<&str>), String> {
+    fn given(&self) -> Result<(ClientEndpoints, Option<&str>), String> {
         let (mut addresses, mut is_by_tls, mut user) = (Vec::new(), false, None);
         for address in &self.addr {
             let (by_tls, named, host) = parse(address)?;
@@ -146,7 +146,7 @@ impl AddressOptions {
         if addresses.is_empty() {
             addresses.extend(DEFAULT.map(String::from));
         }
-        let way = Way {
+        let way = ClientEndpoints {
             addresses,
             ids: Vec::new(),
             is_by_tls,

@@ -31,12 +31,12 @@ pub struct FeedOptions {
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    what: What,
+    what: FeedCommand,
 }
 
 // No argument may be named `key`: that is the global option for TLS.
 #[derive(Debug, Subcommand)]
-enum What {
+enum FeedCommand {
     /// Create a feed: a stream that gets every committed change of matching keys.
     Create(Create),
     /// List the feeds with their states and sizes.
@@ -145,20 +145,20 @@ fn report(error: &Error) -> ExitCode {
 async fn execute(options: &FeedOptions, client: &Client) -> Result<ExitCode, Error> {
     let missing = |feed: &OsString| Error::Invalid(format!("there is no feed '{}'", feed.display()));
     let said = match &options.what {
-        What::Tail(tail) => return tail.follow(client).await,
-        What::Create(create) => {
+        FeedCommand::Tail(tail) => return tail.follow(client).await,
+        FeedCommand::Create(create) => {
             let key = create.feed.as_encoded_bytes();
             client.feed_create(key, &create.options()).await?;
             return Ok(print(&format!("created the feed '{}'\n", create.feed.display())));
         }
-        What::Drop { feed } => {
+        FeedCommand::Drop { feed } => {
             if !client.feed_drop(feed.as_encoded_bytes()).await? {
                 return Err(missing(feed));
             }
             return Ok(print(&format!("dropped the feed '{}'\n", feed.display())));
         }
-        What::List => value(client.command(&["FEED", "LIST"], false).await?),
-        What::Info { feed } => {
+        FeedCommand::List => value(client.command(&["FEED", "LIST"], false).await?),
+        FeedCommand::Info { feed } => {
             let words = [&b"FEED"[..], b"INFO", feed.as_encoded_bytes()];
             match value(client.command(&words, false).await?) {
                 Value::Null => return Err(missing(feed)),

@@ -8,7 +8,7 @@ use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
 use quorate::client::Options;
 use quorate::host::tls::TlsFiles;
-use quorate::import::{self, Check, Existing, Failed, Follow, How, Job, Server, Show, Target, Unit};
+use quorate::import::{self, Check, Existing, Failed, Follow, Job, JobOptions, Server, Show, Target, Unit};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
@@ -103,8 +103,8 @@ enum Source<'a> {
 }
 
 impl ImportOptions {
-    fn how(&self) -> How {
-        How {
+    fn how(&self) -> JobOptions {
+        JobOptions {
             existing: match (self.replace, self.merge) {
                 (true, _) => Existing::Replace,
                 (_, true) => Existing::Keep,
@@ -212,7 +212,7 @@ async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Re
 pub async fn carry_out(
     options: &NodeOptions,
     nodes: &Nodes,
-    how: How,
+    how: JobOptions,
     import: impl AsyncFnOnce(&Job<'_>) -> Result<(), Failed>,
 ) -> Result<ExitCode, String> {
     let (stop, stopped) = watch::channel(0);

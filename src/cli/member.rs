@@ -11,7 +11,7 @@ use quorate::gateway::Security;
 use quorate::host::Tcp;
 use quorate::storage::{Store, open_store};
 
-use super::source::{Found, Role};
+use super::source::{LocalNodeSettings, Role};
 use super::{out, run, workdir};
 
 /// A member of a cluster, ready to start.
@@ -28,7 +28,7 @@ pub struct Member {
 ///
 /// # Errors
 /// The user has been told. This is the program's exit code.
-pub fn enroll(found: Found, zone: Option<String>) -> Result<Member, ExitCode> {
+pub fn enroll(found: LocalNodeSettings, zone: Option<String>) -> Result<Member, ExitCode> {
     if found.data_dir.is_none() {
         let node = match &found.role {
             Role::Bootstrap(_, node) => Some(*node),

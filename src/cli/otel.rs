@@ -19,7 +19,7 @@ use opentelemetry_sdk::trace::{
     SpanProcessor,
 };
 use quorate::base::TxnId;
-use quorate::cluster::traces::{self, Exporter, Traced, What};
+use quorate::cluster::traces::{self, Exporter, SpanSubject, Traced};
 use quorate::host::random_u64;
 use xxhash_rust::xxh3::xxh3_128;
 
@@ -145,9 +145,11 @@ impl Exporter for Otel {
             attributes.push(KeyValue::new("quorate.outcome", traced.outcome));
         }
         match traced.what {
-            What::Command | What::Wait => {}
-            What::Transaction(group) => attributes.push(KeyValue::new("quorate.group", group.to_string())),
-            What::Step(group, spent) => {
+            SpanSubject::Command | SpanSubject::Wait => {}
+            SpanSubject::Transaction(group) => {
+                attributes.push(KeyValue::new("quorate.group", group.to_string()))
+            }
+            SpanSubject::Step(group, spent) => {
                 attributes.push(KeyValue::new("quorate.group", group.to_string()));
                 let spent = spent.parts().into_iter();
                 attributes
@@ -156,7 +158,7 @@ impl Exporter for Otel {
                     }));
             }
         }
-        let is_command = matches!(traced.what, What::Command);
+        let is_command = matches!(traced.what, SpanSubject::Command);
         let (span, parent, kind) = if is_command {
             (command, SpanId::INVALID, SpanKind::Server)
         } else {
@@ -166,7 +168,7 @@ impl Exporter for Otel {
         self.processor.on_end(SpanData {
             span_context: SpanContext::new(trace, span, TraceFlags::SAMPLED, false, TraceState::default()),
             parent_span_id: parent,
-            parent_span_is_remote: matches!(traced.what, What::Step(..)),
+            parent_span_is_remote: matches!(traced.what, SpanSubject::Step(..)),
             span_kind: kind,
             name: traced.name.to_owned().into(),
             start_time: end_time.checked_sub(traced.took).unwrap_or(end_time),
@@ -257,8 +259,8 @@ mod tests {
         let address = format!("http://{address}/v1/traces");
         let otel = Otel::new(Some(address), &[3], Box::new(Sampler::AlwaysOn)).expect("a valid address");
         assert!(otel.wants(TXN));
-        let step = What::Step(GroupId::Shard(5), Spent::default());
-        for (what, name) in [(step, "run"), (What::Command, "SET")] {
+        let step = SpanSubject::Step(GroupId::Shard(5), Spent::default());
+        for (what, name) in [(step, "run"), (SpanSubject::Command, "SET")] {
             otel.export(&Traced {
                 txn: TXN,
                 what,

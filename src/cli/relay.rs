@@ -28,11 +28,11 @@ pub struct RelayOptions {
     #[command(flatten)]
     nodes: NodeOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<RelayCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum RelayCommand {
     /// Check PostgreSQL's settings, and create the schema `quorate` and the replication slot. It is safe to run again.
     Install {
         /// Let this PostgreSQL role emit commands and add rules; may be repeated.
@@ -93,7 +93,7 @@ pub fn run(options: &RelayOptions) -> ExitCode {
 }
 
 fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
-    if let Some(What::Sql { allow }) = &options.what {
+    if let Some(RelayCommand::Sql { allow }) = &options.what {
         return out::print(&migration(allow))
             .then_some(())
             .ok_or(ExitCode::FAILURE);
@@ -135,17 +135,22 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
     }
 }
 
-async fn set_up(options: &RelayOptions, relay: &Relay, nodes: &Nodes, what: &What) -> Result<String, Error> {
+async fn set_up(
+    options: &RelayOptions,
+    relay: &Relay,
+    nodes: &Nodes,
+    what: &RelayCommand,
+) -> Result<String, Error> {
     let client = async || connect(options, nodes, Options::default()).await;
     match what {
-        What::Install {
+        RelayCommand::Install {
             allow,
             revoke_unlisted,
         } => relay.install(client().await?, allow, *revoke_unlisted).await,
-        What::Sql { allow } => Ok(migration(allow)),
-        What::Status => relay.status().await,
-        What::Skip { xid } => relay.skip(*xid).await,
-        What::Retry(Retried { xid, letter, .. }) => {
+        RelayCommand::Sql { allow } => Ok(migration(allow)),
+        RelayCommand::Status => relay.status().await,
+        RelayCommand::Skip { xid } => relay.skip(*xid).await,
+        RelayCommand::Retry(Retried { xid, letter, .. }) => {
             let what = xid.map(Retry::Skipped).or(letter.clone().map(Retry::Letter));
             relay
                 .retry(&what.unwrap_or(Retry::All), async || {
@@ -153,8 +158,8 @@ async fn set_up(options: &RelayOptions, relay: &Relay, nodes: &Nodes, what: &Wha
                 })
                 .await
         }
-        What::Resume => relay.resume(client().await?).await,
-        What::Uninstall => relay.uninstall(client().await?).await,
+        RelayCommand::Resume => relay.resume(client().await?).await,
+        RelayCommand::Uninstall => relay.uninstall(client().await?).await,
     }
 }
 

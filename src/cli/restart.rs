@@ -12,7 +12,7 @@ use quorate::gateway::NextStart;
 use rustix::fs::{Access, access};
 
 use super::member::Member;
-use super::source::{Found, Role, Source};
+use super::source::{LocalNodeSettings, Role, Source};
 
 /// How the node was started.
 struct Restart {
@@ -63,7 +63,7 @@ impl Restart {
     }
 
     /// The config, the id and the data directory with which the node would start.
-    fn next(&self, found: Found) -> Result<(Config, u64, PathBuf), String> {
+    fn next(&self, found: LocalNodeSettings) -> Result<(Config, u64, PathBuf), String> {
         let (file, data_dir) = (&found.file, found.directory());
         let as_joined = |joined: &Joined, own: &NodeFile| {
             let name = joined.settings.name();

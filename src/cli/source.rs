@@ -89,7 +89,7 @@ pub struct Source {
 
 /// The settings of the node on this machine.
 #[derive(Debug)]
-pub struct Found {
+pub struct LocalNodeSettings {
     pub role: Role,
     /// The name of the config file, for messages.
     pub file: String,
@@ -110,7 +110,7 @@ pub enum Role {
     Joins(Box<NodeFile>),
 }
 
-impl Found {
+impl LocalNodeSettings {
     /// The node's data directory.
     pub fn directory(&self) -> PathBuf {
         self.data_dir.clone().unwrap_or_else(|| match &self.role {
@@ -132,7 +132,7 @@ impl Source {
     ///
     /// # Errors
     /// Text for the user.
-    pub fn find(&self) -> Result<Found, String> {
+    pub fn find(&self) -> Result<LocalNodeSettings, String> {
         let default = Some(Path::new(DEFAULT_FILE)).filter(|file| file.exists());
         let mut variables = Variables::new(std::env::vars_os());
         if self.ignores_secrets {
@@ -150,7 +150,7 @@ impl Source {
     }
 
     /// As [`Source::find`], for `quorate server`. `listens`: it doesn't just check.
-    pub fn find_for_server(&self, listens: bool) -> Result<Found, String> {
+    pub fn find_for_server(&self, listens: bool) -> Result<LocalNodeSettings, String> {
         Source {
             resolves: listens,
             ..self.clone()
@@ -159,7 +159,7 @@ impl Source {
     }
 
     /// As [`Source::find`], for commands that start no node. They take `--node` for a node that has joined, too.
-    pub fn find_existing(&self) -> Result<Found, String> {
+    pub fn find_existing(&self) -> Result<LocalNodeSettings, String> {
         self.find().or_else(|why| {
             let joined = Source {
                 node: None,
@@ -181,7 +181,7 @@ impl Source {
         Ok(self.find_existing()?.directory())
     }
 
-    fn find_in(&self, path: Option<&Path>, variables: &Variables) -> Result<Found, String> {
+    fn find_in(&self, path: Option<&Path>, variables: &Variables) -> Result<LocalNodeSettings, String> {
         let overrides = variables.overrides(&self.set)?;
         let (bootstrap, seeds) = (
             addresses("bootstrap", &self.bootstrap)?,
@@ -222,7 +222,7 @@ impl Source {
         }
         warnings.extend(variables.empty_secrets());
         warnings.extend(role.in_vain(&overrides, variables));
-        Ok(Found {
+        Ok(LocalNodeSettings {
             role,
             file,
             data_dir,
@@ -445,7 +445,7 @@ mod tests {
         source: Source,
     }
 
-    fn find(flags: &str, given: &str) -> Result<Found, String> {
+    fn find(flags: &str, given: &str) -> Result<LocalNodeSettings, String> {
         let line = Line::try_parse_from(format!("server {flags}").split_whitespace());
         let source = line.map_err(|e| e.to_string())?.source;
         source.find_in(source.config.as_deref(), &variables(given))
@@ -504,7 +504,7 @@ mod tests {
             &format!("--bootstrap a:7101,b:7101,c:7101 --node {node}"),
             "SHARDS=8",
         ) {
-            Ok(Found {
+            Ok(LocalNodeSettings {
                 role: Role::Bootstrap(config, _),
                 ..
             }) => (config.layout(), config.placement()),

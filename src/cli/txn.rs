@@ -27,11 +27,11 @@ pub struct TxnOptions {
     #[arg(long, global = true)]
     json: bool,
     #[command(subcommand)]
-    what: What,
+    what: TxnCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum TxnCommand {
     /// List unfinished transactions and what they wait for, the oldest first.
     List,
     /// Show what each group knows about a transaction. Changes nothing.
@@ -119,11 +119,11 @@ pub fn run(options: &TxnOptions) -> ExitCode {
 
 async fn ask(options: &TxnOptions, nodes: &Nodes) -> Result<Value, String> {
     let (words, wait) = match &options.what {
-        What::List => (vec!["LIST".into()], 0),
-        What::Info { id } => (vec!["INFO".into(), id.clone()], 0),
-        What::Status { id } => (id.words("STATUS", None), 0),
-        What::Resolve { id } => (id.words("RESOLVE", None), 0),
-        What::Wait { id, ms } => (id.words("WAIT", Some(*ms)), *ms),
+        TxnCommand::List => (vec!["LIST".into()], 0),
+        TxnCommand::Info { id } => (vec!["INFO".into(), id.clone()], 0),
+        TxnCommand::Status { id } => (id.words("STATUS", None), 0),
+        TxnCommand::Resolve { id } => (id.words("RESOLVE", None), 0),
+        TxnCommand::Wait { id, ms } => (id.words("WAIT", Some(*ms)), *ms),
     };
     let words: Vec<String> = std::iter::once("TXN".to_string()).chain(words).collect();
     let client = Options {

@@ -69,7 +69,7 @@ pub(super) enum Lost {
 pub(super) type Answer = Result<Value, Lost>;
 
 /// Who waits for the next replies.
-struct Waiting {
+struct PendingCall {
     /// Replies that come before the one that matters, such as `QUEUED`. If one is an error, it explains the last one.
     skips: usize,
     failed: Option<Box<Value>>,
@@ -82,7 +82,7 @@ struct Waiting {
 struct Queue {
     unsent: Vec<u8>,
     /// In the order of the requests in `unsent`.
-    waiting: Vec<Waiting>,
+    waiting: Vec<PendingCall>,
     /// Requests that the driver has taken and that have no reply yet.
     under_way: usize,
     tick: u64,
@@ -225,7 +225,7 @@ impl Link {
         encode(&mut queue.unsent);
         let ticks = time.as_millis() / TICK.as_millis();
         let until = queue.tick.saturating_add(ticks as u64).saturating_add(2);
-        queue.waiting.push(Waiting {
+        queue.waiting.push(PendingCall {
             skips,
             failed: None,
             until,
@@ -249,7 +249,7 @@ struct Driver {
     writing: Vec<u8>,
     written: usize,
     /// In the order of the replies to come.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<PendingCall>,
     input: BytesMut,
     decoder: Decoder,
     /// Other tasks have had the opportunity to add their requests.
@@ -348,7 +348,7 @@ impl Driver {
                 }
                 continue;
             }
-            let Some(Waiting { failed, caller, .. }) = self.waiting.pop_front() else {
+            let Some(PendingCall { failed, caller, .. }) = self.waiting.pop_front() else {
                 continue;
             };
             if let Some(caller) = caller {

@@ -96,7 +96,7 @@ pub use data_plane::executor::interactive::{Drafts, Failure};
 pub use data_plane::executor::planner::Planner;
 pub use data_plane::executor::turns::{KeyTurns, Turn};
 pub use data_plane::executor::watching::Watching;
-pub use data_plane::numbered::outcome::{Known, OutcomeLookup};
+pub use data_plane::numbered::outcome::{OutcomeLookup, RequestOutcome};
 pub use data_plane::numbered::questions::{Asker, Question, Questions};
 pub use data_plane::numbered::sessions::{ClientSessions, OpenSession};
 pub use data_plane::pubsub::{Listener, Message, PubSub};

@@ -40,7 +40,7 @@ pub use archive::{ArchiveSection, url_scheme};
 #[doc(hidden)]
 pub use changes::Changes;
 #[doc(hidden)]
-pub use node_file::{ConfigFile, NodeFile, Way};
+pub use node_file::{ClientEndpoints, ConfigFile, NodeFile};
 #[doc(hidden)]
 pub use overrides::{Base, NO_FILE, Override};
 pub use security::{ClientCertificates, PeersSection, Port, TlsSection};

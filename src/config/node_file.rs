@@ -43,7 +43,7 @@ pub struct NodeFile {
 
 /// How the Redis clients of the nodes in a file connect.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Way {
+pub struct ClientEndpoints {
     /// `host:port`, for each node.
     pub addresses: Vec<String>,
     /// The nodes' ids, in the same order. Empty: the file of a single node, which doesn't tell.
@@ -55,9 +55,9 @@ pub struct Way {
     pub password: Option<Secret>,
 }
 
-impl Way {
-    fn new(addresses: Vec<String>, tls: &TlsSection, access: &AccessSection) -> Way {
-        Way {
+impl ClientEndpoints {
+    fn new(addresses: Vec<String>, tls: &TlsSection, access: &AccessSection) -> ClientEndpoints {
+        ClientEndpoints {
             addresses,
             ids: Vec::new(),
             is_by_tls: tls.covers(Port::Client),
@@ -194,16 +194,18 @@ impl ConfigFile {
     ///
     /// # Errors
     /// As [`Config::load_for_client`].
-    pub fn way_for_clients(path: &Path) -> Result<Way, ConfigError> {
+    pub fn way_for_clients(path: &Path) -> Result<ClientEndpoints, ConfigError> {
         Ok(match ConfigFile::load_for_client(path)? {
             ConfigFile::Cluster(config) => {
                 let nodes = config.nodes.iter().map(NodeSection::client_address);
-                Way {
+                ClientEndpoints {
                     ids: config.nodes.iter().map(|node| node.id).collect(),
-                    ..Way::new(nodes.collect(), &config.tls, &config.access)
+                    ..ClientEndpoints::new(nodes.collect(), &config.tls, &config.access)
                 }
             }
-            ConfigFile::Node(node) => Way::new(vec![node.section.client_address()], &node.tls, &node.access),
+            ConfigFile::Node(node) => {
+                ClientEndpoints::new(vec![node.section.client_address()], &node.tls, &node.access)
+            }
         })
     }
 

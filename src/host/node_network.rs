@@ -16,7 +16,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::door::{Check, Door};
 use super::files::Caller;
 use super::net::{Listener, Network, Stream};
-use super::secret::{BY_PASSWORD, Me, PASSWORD_MARK, PROOF_MARK, Secrets, key};
+use super::secret::{BY_PASSWORD, PASSWORD_MARK, PROOF_MARK, Prover, Secrets, key};
 use super::tls::Credentials;
 use quorate_base::NodeId;
 
@@ -123,8 +123,8 @@ impl NodeNetwork {
         }
     }
 
-    fn me(&self) -> Me {
-        Me {
+    fn me(&self) -> Prover {
+        Prover {
             node: self.node,
             cluster: *self.cluster.lock(),
         }
@@ -175,7 +175,7 @@ impl NodeNetwork {
     }
 
     /// Connects, and shows what the other side wants. If proofs are optional, leaves out what it doesn't understand.
-    async fn prove(&self, address: &str, me: Me) -> io::Result<Stream> {
+    async fn prove(&self, address: &str, me: Prover) -> io::Result<Stream> {
         let optional = self.proofs.optional;
         let mut credentials = self.proofs.credentials.as_ref();
         let mut secrets = self.proofs.secrets.as_ref();
@@ -236,7 +236,7 @@ impl Network for NodeNetwork {
     fn connect_to_any_cluster<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(self.prove(
             address,
-            Me {
+            Prover {
                 cluster: 0,
                 ..self.me()
             },

@@ -75,10 +75,10 @@ pub(super) const BY_PASSWORD: Handshake = Handshake {
 /// A cluster's secrets, from a file with one or two lines.
 pub struct Secrets {
     file: PathBuf,
-    now: RwLock<Arc<Known>>,
+    now: RwLock<Arc<LoadedSecrets>>,
 }
 
-struct Known {
+struct LoadedSecrets {
     text: Vec<u8>,
     /// One or two.
     keys: Vec<hmac::Key>,
@@ -86,7 +86,7 @@ struct Known {
 
 /// Who proves something: the node, and its cluster, which is 0 until it has one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Me {
+pub(super) struct Prover {
     pub node: NodeId,
     pub cluster: u128,
 }
@@ -98,7 +98,7 @@ enum Side {
     Accepting,
 }
 
-fn parse(text: Vec<u8>) -> Result<Known, String> {
+fn parse(text: Vec<u8>) -> Result<LoadedSecrets, String> {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
     let secrets: Vec<&[u8]> = lines.filter(|line| !line.is_empty()).collect();
     if secrets.is_empty() || secrets.len() > SECRETS_MAX {
@@ -113,7 +113,7 @@ fn parse(text: Vec<u8>) -> Result<Known, String> {
         ));
     }
     let keys = secrets.iter().copied().map(key).collect();
-    Ok(Known { text, keys })
+    Ok(LoadedSecrets { text, keys })
 }
 
 pub(super) fn key(secret: &[u8]) -> hmac::Key {
@@ -124,7 +124,7 @@ fn refused(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, why)
 }
 
-impl Me {
+impl Prover {
     fn greeting(self, mark: [u8; 4]) -> Vec<u8> {
         let mut greeting = Vec::with_capacity(GREETING_BYTES);
         greeting.extend(mark);
@@ -190,7 +190,12 @@ impl Handshake {
     ///
     /// # Errors
     /// The other side has none of these keys; or the connection broke.
-    pub(super) async fn connect(&self, stream: &mut Stream, keys: &[hmac::Key], me: Me) -> io::Result<()> {
+    pub(super) async fn connect(
+        &self,
+        stream: &mut Stream,
+        keys: &[hmac::Key],
+        me: Prover,
+    ) -> io::Result<()> {
         let mine = me.greeting(self.mark);
         stream.write_all(&mine).await?;
         let mut theirs = [0; GREETING_BYTES];
@@ -216,7 +221,7 @@ impl Handshake {
     ///
     /// # Errors
     /// `PermissionDenied`: the other side knows none of these keys, or is of another cluster. Or the connection broke.
-    pub(super) async fn accept(&self, stream: &mut Stream, keys: &[hmac::Key], me: Me) -> io::Result<()> {
+    pub(super) async fn accept(&self, stream: &mut Stream, keys: &[hmac::Key], me: Prover) -> io::Result<()> {
         let mine = me.greeting(self.mark);
         let mut theirs = [0; GREETING_BYTES];
         theirs[..self.mark.len()].copy_from_slice(&self.mark);
@@ -260,17 +265,17 @@ impl Secrets {
         })
     }
 
-    fn known(&self) -> Arc<Known> {
+    fn known(&self) -> Arc<LoadedSecrets> {
         Arc::clone(&self.now.read())
     }
 
     /// [`Handshake::connect`] with these secrets.
-    pub(super) async fn connect(&self, stream: &mut Stream, me: Me) -> io::Result<()> {
+    pub(super) async fn connect(&self, stream: &mut Stream, me: Prover) -> io::Result<()> {
         BY_SECRET.connect(stream, &self.known().keys, me).await
     }
 
     /// [`Handshake::accept`] with these secrets.
-    pub(super) async fn accept(&self, stream: &mut Stream, me: Me) -> io::Result<()> {
+    pub(super) async fn accept(&self, stream: &mut Stream, me: Prover) -> io::Result<()> {
         BY_SECRET.accept(stream, &self.known().keys, me).await
     }
 }
@@ -307,12 +312,12 @@ mod tests {
         }
     }
 
-    fn node(node: NodeId, cluster: u128) -> Me {
-        Me { node, cluster }
+    fn node(node: NodeId, cluster: u128) -> Prover {
+        Prover { node, cluster }
     }
 
     /// What both sides say of each other.
-    async fn meet(connecting: (&str, Me), accepting: (&str, Me)) -> [Result<(), String>; 2] {
+    async fn meet(connecting: (&str, Prover), accepting: (&str, Prover)) -> [Result<(), String>; 2] {
         let (one, two) = tokio::io::duplex(1024);
         let [mut one, mut two] = [one, two].map(|side| Stream::Simulated(Box::new(side)));
         let connected = async move { secrets(connecting.0).connect(&mut one, connecting.1).await };

@@ -46,7 +46,7 @@ pub enum Check {
 
 /// The options of an import.
 #[derive(Debug, Clone)]
-pub struct How {
+pub struct JobOptions {
     pub existing: Existing,
     pub follow: Follow,
     pub check: Check,
@@ -125,7 +125,7 @@ impl From<Error> for Failed {
 /// An import under way.
 pub struct Job<'a> {
     pub(super) target: Target,
-    pub(super) how: How,
+    pub(super) how: JobOptions,
     pub(super) show: &'a dyn Show,
     clock: Clock,
     stop: watch::Receiver<u32>,
@@ -136,7 +136,7 @@ impl<'a> Job<'a> {
     /// `stop` counts how often the user has asked for an end. The first time an import stops, or, if it follows a server, prepares the
     /// switch. The second time it takes over the last changes.
     #[must_use]
-    pub fn new(target: Target, how: How, show: &'a dyn Show, stop: watch::Receiver<u32>) -> Job<'a> {
+    pub fn new(target: Target, how: JobOptions, show: &'a dyn Show, stop: watch::Receiver<u32>) -> Job<'a> {
         Job {
             target,
             how,

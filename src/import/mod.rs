@@ -37,7 +37,7 @@ mod target;
 use std::path::Path;
 
 pub use backup::{BackupFile, Contents, from_backup, look_through};
-pub use job::{Check, Existing, Failed, Follow, How, Job, LeftOut, Show, Unit};
+pub use job::{Check, Existing, Failed, Follow, Job, JobOptions, LeftOut, Show, Unit};
 pub use live::from_server;
 use mark::{Mark, Progress};
 pub use readable::Readable;

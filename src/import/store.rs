@@ -302,7 +302,7 @@ mod tests {
     use tokio::sync::{oneshot, watch};
 
     use super::*;
-    use crate::import::{Check, Existing, Follow, How, Show, Target};
+    use crate::import::{Check, Existing, Follow, JobOptions, Show, Target};
 
     struct Silent;
 
@@ -315,7 +315,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn batches_go_on_while_the_mark_waits_for_one_of_them() {
-        let how = How {
+        let how = JobOptions {
             existing: Existing::Refuse,
             follow: Follow::No,
             check: Check::None,

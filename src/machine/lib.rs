@@ -73,7 +73,7 @@ pub use locks::{Scope, scope_of};
 pub use members::Member;
 pub use notices::{ChannelMessage, Notice, Notices, Publication, RankedMessages, in_commit_order};
 pub use overlay::room::Room;
-pub use read::{Held, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
+pub use read::{KeyContent, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy};
 pub use request::{
     Age, Batch, Body, Condition, Decide, Decision, Finish, Mode, No, Options, Origin, Prepare, Prepared,
     Refusal, Request, RequestOption, Response, Stage, Staged, Terms, Ticket, Vote,
@@ -84,9 +84,9 @@ pub use sessions::{Forgotten, SessionEnd, SessionFigures, SessionOwner, SessionR
 pub use shard::chores::{Chore, ChoreKind};
 pub use shard::departing::{SessionsCopy, SlotsCopy};
 pub use shard::listing::{Listing, Row, State, Wait};
+pub use shard::ready_keys::{Ahead, Preview};
 pub use shard::recovery::{Holdings, SlotRepair};
 pub use shard::replies::LARGE_VOTE;
-pub use shard::serving::{Ahead, Preview};
 pub use shard::shared_time::{SharedTime, Validity};
 pub use shard::stamps::Stamp;
 pub use shard::strict::Failed;

@@ -23,7 +23,7 @@ use super::feed::Feed;
 use super::keyspace::grants::Grants;
 use super::keyspace::{Blob, Keyspace, Object, Stored, Value, ValueRef};
 use super::notices::{Publication, Touched};
-use super::read::Held;
+use super::read::KeyContent;
 use super::rules::Rules;
 use super::shard::removals::bucket_of;
 use super::values::{Text, stream};
@@ -154,7 +154,7 @@ impl<'a> Overlay<'a> {
     }
 
     /// Adds the value of a key that was read after this view was created with [`Overlay::scratch`].
-    pub fn hold(&mut self, key: &[u8], held: Held) {
+    pub fn hold(&mut self, key: &[u8], held: KeyContent) {
         if let Base::Scratch(keyspace) = &mut self.base {
             keyspace.set(key, held.map(|(value, expires)| Object::new(value, expires, 1)));
         }

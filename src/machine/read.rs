@@ -72,7 +72,7 @@ pub enum Read {
 }
 
 /// The value and expiry of a key, or `None` if it is absent.
-pub type Held = Option<(Value, Option<Millis>)>;
+pub type KeyContent = Option<(Value, Option<Millis>)>;
 
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq)]
@@ -91,7 +91,7 @@ pub enum Seen {
     Staged(Vec<AttemptId>),
     Nothing,
     Values {
-        held: Vec<Held>,
+        held: Vec<KeyContent>,
         /// A condition for each key. If scripts may have seen a time here, also a [`RequestOption::ScriptTime`] with the latest one.
         touched: Terms,
     },

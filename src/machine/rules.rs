@@ -15,7 +15,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::map::{MapChange, Why};
+use super::map::{MapChange, MoveReason};
 use super::{Body, Command, Condition, Request, RequestOption, SlotStep};
 use crate::Yield;
 use quorate_base::{RetryReason, version};
@@ -149,7 +149,7 @@ impl Rules {
     pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
     /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes. Of the same release as [`Rules::RELEASE_0_4`].
     pub(crate) const LEDGERS: Rules = Rules::RELEASE_0_4;
-    /// [`Why::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
+    /// [`MoveReason::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The rules of release 0.5.0.
     pub const RELEASE_0_5: Rules = Rules(7);
@@ -265,7 +265,7 @@ impl Request {
 
 fn begins_sick_move(change: &MapChange) -> bool {
     match change {
-        MapChange::Begin(_, step) => step.why == Why::Sick,
+        MapChange::Begin(_, step) => step.why == MoveReason::Sick,
         MapChange::Planned(_, changes) => changes.iter().any(begins_sick_move),
         _ => false,
     }

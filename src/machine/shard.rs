@@ -13,7 +13,7 @@
 //! holds no locks while it waits, so it may wait for any.
 //!
 //! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase`, `shared_time` and `stamps` transactions. `eviction` also removes expired
-//! keys. `serving` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
+//! keys. `ready_keys` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
 //! `feeds` serves change feeds, and `watching` is for `WATCH` of absent keys.
 
 pub(crate) mod chores;
@@ -25,6 +25,7 @@ mod first_phase;
 mod head;
 pub(crate) mod listing;
 pub(crate) mod parked;
+pub(crate) mod ready_keys;
 mod recorded;
 pub(crate) mod recovery;
 pub(crate) mod removals;
@@ -33,7 +34,6 @@ mod room;
 pub(crate) mod run;
 mod script_time;
 pub(crate) mod second_phase;
-pub(crate) mod serving;
 pub(crate) mod shared_time;
 mod slots;
 pub(crate) mod stamps;

@@ -109,7 +109,7 @@ impl Quickest {
 }
 
 /// A group's question whether this node still leads it.
-struct Claim {
+struct LeadershipCheck {
     group: GroupId,
     vote: Bytes,
     /// The group's members. A quorum of them has to agree.
@@ -122,7 +122,7 @@ struct Claim {
 /// Asks peers whether they still hold the votes of this node's leaders. A node has one, and clones share it.
 #[derive(Clone)]
 pub struct Confirmer {
-    claims: mpsc::Sender<Claim>,
+    claims: mpsc::Sender<LeadershipCheck>,
 }
 
 impl Confirmer {
@@ -137,7 +137,7 @@ impl Confirmer {
     /// Whether a quorum of the group's members still holds this vote. This node does.
     pub async fn confirm(&self, group: GroupId, vote: Bytes, members: Arc<Members>) -> bool {
         let (answer, rx) = oneshot::channel();
-        let claim = Claim {
+        let claim = LeadershipCheck {
             group,
             vote,
             members,
@@ -150,7 +150,7 @@ impl Confirmer {
 
 /// Runs one round after another. Questions that arrive during a round are part of the next one. If peers are silent, their round
 /// continues beside later ones, so it delays no other groups. Ends when all [`Confirmer`]s are dropped.
-async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Claim>) {
+async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<LeadershipCheck>) {
     // A group's reader asks one question at a time, so there are at most as many rounds as groups.
     let mut slow = FuturesUnordered::new();
     let quickest = Quickest::default();
@@ -178,7 +178,7 @@ async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Claim
 }
 
 /// Asks the peer that has answered first lately, if that may be enough. Asks all if it isn't, or if that peer takes long.
-async fn round(links: Links, time_limit: Duration, mut claims: Vec<Claim>, quickest: Quickest) {
+async fn round(links: Links, time_limit: Duration, mut claims: Vec<LeadershipCheck>, quickest: Quickest) {
     let me = links.inner.options.node;
     let mut unasked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
     for (at, claim) in claims.iter_mut().enumerate() {
@@ -219,7 +219,7 @@ async fn round(links: Links, time_limit: Duration, mut claims: Vec<Claim>, quick
 }
 
 /// A peer's answer.
-struct Told {
+struct PeerConfirmation {
     peer: NodeId,
     /// The places of the claims that it was asked about.
     which: Vec<usize>,
@@ -231,24 +231,26 @@ struct Told {
 fn ask(
     links: &Links,
     time_limit: Duration,
-    claims: &[Claim],
+    claims: &[LeadershipCheck],
     peer: NodeId,
     which: Vec<usize>,
-) -> Option<impl Future<Output = Option<Told>> + use<>> {
+) -> Option<impl Future<Output = Option<PeerConfirmation>> + use<>> {
     let votes = which
         .iter()
         .map(|&at| (claims[at].group, claims[at].vote.clone()));
     let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
     Some(async move {
         match timeout(time_limit, answer).await {
-            Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => Some(Told { peer, which, held }),
+            Ok(Ok(Return::Confirm(held))) if held.len() == which.len() => {
+                Some(PeerConfirmation { peer, which, held })
+            }
             _ => None,
         }
     })
 }
 
 /// Records a peer's answer. Returns whether all claims are confirmed now.
-fn hear(claims: &mut [Claim], Told { peer, which, held }: Told) -> bool {
+fn hear(claims: &mut [LeadershipCheck], PeerConfirmation { peer, which, held }: PeerConfirmation) -> bool {
     for (at, _) in which.into_iter().zip(held).filter(|(_, held)| *held) {
         note(&mut claims[at], peer);
     }
@@ -256,7 +258,7 @@ fn hear(claims: &mut [Claim], Told { peer, which, held }: Told) -> bool {
 }
 
 /// Records that a node holds the vote, and answers if that makes a quorum.
-fn note(claim: &mut Claim, node: NodeId) {
+fn note(claim: &mut LeadershipCheck, node: NodeId) {
     claim.held.insert(node);
     if claim.members.is_quorum(|node| claim.held.contains(&node))
         && let Some(answer) = claim.answer.take()
@@ -330,7 +332,7 @@ mod tests {
     async fn the_others_are_asked_when_the_quickest_peer_falls_silent() {
         let (links, quickest) = (links().await, Quickest::default());
         let (answer, confirmed) = oneshot::channel();
-        let claim = Claim {
+        let claim = LeadershipCheck {
             group: GroupId::Shard(0),
             vote: Bytes::new(),
             members: Arc::new([1, 2, 3].into_iter().collect()),

@@ -41,11 +41,11 @@ pub(crate) struct Hibernation {
     used: AtomicBool,
     /// True if the leader has sent a heartbeat or anything else since the last [`Hibernation::look`].
     heard: AtomicBool,
-    seen: Mutex<Seen>,
+    seen: Mutex<ActivityTimes>,
 }
 
 /// Times for [`Hibernation::look`].
-struct Seen {
+struct ActivityTimes {
     /// When it last found `used` set.
     used: Instant,
     /// When it last found `heard` set.
@@ -63,7 +63,7 @@ impl Hibernation {
             asleep: AtomicBool::new(false),
             used: AtomicBool::new(true),
             heard: AtomicBool::new(true),
-            seen: Mutex::new(Seen {
+            seen: Mutex::new(ActivityTimes {
                 used: now,
                 heard: now,
                 beats: now,

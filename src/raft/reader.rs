@@ -72,7 +72,7 @@ pub(crate) enum Question {
 
 /// A read whose leader is confirmed. `asked` has the applied log index and the time when it was first tried. It waits for no later
 /// expiries, of which there may always be some.
-struct Waiting {
+struct ConfirmedRead {
     query: Query,
     asked: Option<(u64, Millis)>,
     claimant: Option<Claimant>,
@@ -97,7 +97,7 @@ impl Reader {
     /// Runs until all senders are dropped.
     pub(crate) async fn run(self, mut queue: mpsc::Receiver<Question>) {
         let mut fresh = Vec::new();
-        let mut waiting: Vec<Waiting> = Vec::new();
+        let mut waiting: Vec<ConfirmedRead> = Vec::new();
         let mut applied = self.shared.watch_applied();
         // Since when reads have been waiting for locks.
         let mut locked = None;
@@ -140,7 +140,7 @@ impl Reader {
     }
 
     /// Confirms the leader once for all `fresh` questions, and moves the reads among them to `waiting`. Returns how long the peers took.
-    async fn admit(&self, fresh: &mut Vec<Question>, waiting: &mut Vec<Waiting>) -> Duration {
+    async fn admit(&self, fresh: &mut Vec<Question>, waiting: &mut Vec<ConfirmedRead>) -> Duration {
         self.hibernation.wake();
         self.shared.pace.note_use();
         let asked = Instant::now();
@@ -157,7 +157,7 @@ impl Reader {
         let now = self.now();
         for question in fresh.drain(..) {
             match (question, &confirmed) {
-                (Question::Read(query), Ok(_)) => waiting.push(Waiting {
+                (Question::Read(query), Ok(_)) => waiting.push(ConfirmedRead {
                     query,
                     asked: None,
                     claimant: None,
@@ -244,15 +244,16 @@ impl Reader {
     }
 
     /// Answers the reads that can be answered, and returns those that have to wait for the next applied entry.
-    async fn serve(&self, mut looked_at: Vec<Waiting>) -> Vec<Waiting> {
+    async fn serve(&self, mut looked_at: Vec<ConfirmedRead>) -> Vec<ConfirmedRead> {
         self.shared.with(|state| {
             for waiting in &mut looked_at {
                 state.machine.watch(&mut waiting.query.read);
             }
         });
         let (now, steady) = (self.now(), self.shared.steady());
-        let is_long =
-            |machine: &Machine, all: &Vec<Waiting>| machine.takes_long(all.iter().map(|one| &one.query.read));
+        let is_long = |machine: &Machine, all: &Vec<ConfirmedRead>| {
+            machine.takes_long(all.iter().map(|one| &one.query.read))
+        };
         let look = move |machine: &Machine, applied, all| look(machine, applied, now, steady, all);
         let Looked {
             answers,
@@ -289,17 +290,23 @@ impl Reader {
 /// What remains after [`look`].
 struct Looked {
     answers: Vec<(Waiter<Seen>, Seen)>,
-    waiting: Vec<Waiting>,
+    waiting: Vec<ConfirmedRead>,
     expired: bool,
     locked: LockedReads,
 }
 
 /// Answers the reads that the current state can answer.
-fn look(machine: &Machine, applied: u64, now: Millis, steady: Duration, looked_at: Vec<Waiting>) -> Looked {
+fn look(
+    machine: &Machine,
+    applied: u64,
+    now: Millis,
+    steady: Duration,
+    looked_at: Vec<ConfirmedRead>,
+) -> Looked {
     let (mut waiting, mut answers) = (Vec::new(), Vec::with_capacity(looked_at.len()));
     let (mut expired, mut locked) = (false, LockedReads::default());
     machine.warm_for(looked_at.iter().map(|waiting| &waiting.query.read));
-    for Waiting {
+    for ConfirmedRead {
         query,
         asked,
         mut claimant,
@@ -324,7 +331,7 @@ fn look(machine: &Machine, applied: u64, now: Millis, steady: Duration, looked_a
             .as_mut()
             .and_then(|it| it.claim(machine, applied, steady));
         locked.claims.extend(claim);
-        waiting.push(Waiting {
+        waiting.push(ConfirmedRead {
             query,
             asked: Some((asked, now)),
             claimant,

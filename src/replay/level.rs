@@ -13,7 +13,7 @@ use crate::txn::do_votes_commit;
 
 /// What the groups depend on.
 #[derive(Debug, Default)]
-struct Known {
+struct GroupDependencies {
     committed: BTreeSet<AttemptId>,
     /// When attempts were committed lately, by group.
     commits: BTreeMap<GroupId, BTreeMap<AttemptId, Millis>>,
@@ -29,9 +29,9 @@ struct Known {
     released: BTreeMap<u16, Vec<Released>>,
 }
 
-impl Known {
-    fn of(lines: &BTreeMap<GroupId, Line>) -> Known {
-        let mut known = Known::default();
+impl GroupDependencies {
+    fn of(lines: &BTreeMap<GroupId, Line>) -> GroupDependencies {
+        let mut known = GroupDependencies::default();
         for (group, line) in lines {
             let commits = known.commits.entry(*group).or_default();
             for (at, event) in line.events() {
@@ -179,7 +179,7 @@ pub(super) struct Level {
 pub(super) fn level(lines: &mut BTreeMap<GroupId, Line>) -> Result<Level, String> {
     let mut short = BTreeSet::new();
     let known = loop {
-        let known = Known::of(lines);
+        let known = GroupDependencies::of(lines);
         let mut is_level = true;
         for (group, line) in lines.iter_mut() {
             let (GroupId::Shard(number), Some(shard)) = (group, line.machine.as_shard()) else {

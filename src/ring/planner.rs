@@ -37,7 +37,7 @@ use sketch::{At, Sketch, Standing, exchange, is_shard};
 pub use waiting::{HeldUp, Waiting, waits};
 
 use quorate_base::{Millis, Mutant, NodeId, mutant};
-use quorate_machine::map::{ClusterMap, MapChange, Move, Why};
+use quorate_machine::map::{ClusterMap, MapChange, Move, MoveReason};
 
 /// Moves towards one node at a time. A replica arrives as a snapshot, and is written to the disk that the node's other replicas sync their
 /// logs to. While one of two is written, the other one uses the network.
@@ -125,7 +125,7 @@ struct Step {
     group: usize,
     to: Option<At>,
     from: Option<At>,
-    why: Why,
+    why: MoveReason,
 }
 
 struct Plan {

@@ -38,7 +38,7 @@ pub struct Repair {
 
 /// What a repair begins with.
 #[derive(Debug, Clone, Copy)]
-pub struct Found<'a> {
+pub struct RepairInput<'a> {
     /// The shard of each slot by the newest map, and how many moves have taken slots from each.
     pub owners: &'a [u16],
     pub given: &'a BTreeMap<u16, u64>,
@@ -51,7 +51,7 @@ pub struct Found<'a> {
     pub now: Millis,
 }
 
-impl Found<'_> {
+impl RepairInput<'_> {
     /// A version that no lost entry has exceeded.
     fn version(&self) -> u64 {
         let of_keys = self
@@ -76,8 +76,8 @@ impl Found<'_> {
 
 /// Plans a repair with this id.
 #[must_use]
-pub fn repair(id: u64, found: Found<'_>) -> Repair {
-    let Found {
+pub fn repair(id: u64, found: RepairInput<'_>) -> Repair {
+    let RepairInput {
         owners,
         given,
         held,

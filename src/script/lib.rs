@@ -44,7 +44,7 @@ use quorate_base::{Micros, Reply};
 use quorate_machine::commands::{Eval, choose_random_key};
 use quorate_machine::key_table::KeySet;
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{ChannelMessage, Command, Effects, Held, Libraries, Room, Touches};
+use quorate_machine::{ChannelMessage, Command, Effects, KeyContent, Libraries, Room, Touches};
 
 /// The name of a script: its SHA-1 in hex.
 #[must_use]
@@ -60,7 +60,7 @@ pub fn sha1_hex(body: &[u8]) -> String {
 /// What a script needs from the node while it runs.
 pub trait Outside {
     /// The values of these keys, which the overlay doesn't have yet. `None`: they can't be read now.
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>>;
+    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>>;
 
     /// The reply to `TIME`. It stays the same while a script runs.
     fn time(&self) -> Micros;

@@ -27,7 +27,6 @@
 
 pub mod archive;
 mod backlog;
-mod copies;
 mod directory;
 mod disk;
 mod flusher;
@@ -51,6 +50,7 @@ mod needs;
 mod notes;
 mod positions;
 mod progress;
+mod record_copies;
 mod records;
 #[cfg(test)]
 mod removal_tests;
@@ -65,7 +65,6 @@ mod stall_tests;
 mod start_reserve;
 mod watermark;
 
-pub use copies::COPIES;
 pub use directory::{ASIDE, Directory, IN_USE};
 pub use disk::{Create, Database, Disk, DiskFile, DiskReader, Space};
 pub use flusher::Flusher;
@@ -78,8 +77,9 @@ pub use mirror::{GroupLog, Stretch};
 pub use notes::{Note, NoteFile};
 pub use positions::{JournalPosition, PeerPosition, PositionsFile};
 pub use progress::{EntryId, ProgressFile, ProgressNote};
+pub use record_copies::COPIES;
 pub use segments::JournalFigures;
-pub use shelf::Claim;
+pub use shelf::SnapshotPin;
 pub use snapshots::{SnapshotReader, SnapshotWriter, Snapshots};
 
 use std::io;

@@ -107,7 +107,7 @@ impl JournalFigures {
 }
 
 /// Content of a segment file, as read at a start.
-pub(super) struct Found {
+pub(super) struct ScannedSegment {
     pub segment: Segment,
     /// Number after its last complete frame.
     end: u64,
@@ -435,7 +435,7 @@ impl Segments {
 
 #[derive(Default)]
 struct Scanned {
-    found: Vec<Found>,
+    found: Vec<ScannedSegment>,
     free: Vec<u32>,
     leftovers: Vec<u32>,
     /// The highest segment name in use.
@@ -458,7 +458,7 @@ fn scan(disk: &dyn Disk) -> io::Result<Scanned> {
 }
 
 /// Reads a segment file. Returns its frames, if it has any, and its size.
-pub(super) fn scan_one(disk: &dyn Disk, name: u32) -> io::Result<(Option<Found>, u64)> {
+pub(super) fn scan_one(disk: &dyn Disk, name: u32) -> io::Result<(Option<ScannedSegment>, u64)> {
     let bytes = read(disk, name)?;
     let (found, size, usual) = (found(name, &bytes), bytes.len() as u64, disk.segment_bytes());
     if found.is_some() && size < usual {
@@ -470,13 +470,13 @@ pub(super) fn scan_one(disk: &dyn Disk, name: u32) -> io::Result<(Option<Found>,
     Ok((found, size))
 }
 
-fn found(name: u32, bytes: &[u8]) -> Option<Found> {
-    let mut whole: Option<Found> = None;
+fn found(name: u32, bytes: &[u8]) -> Option<ScannedSegment> {
+    let mut whole: Option<ScannedSegment> = None;
     for (header, payload) in frames(bytes) {
         let (first, at) = whole
             .as_ref()
             .map_or((header.number, 0), |found| (found.segment.first, found.end_at));
-        whole = Some(Found {
+        whole = Some(ScannedSegment {
             segment: Segment {
                 name,
                 first,

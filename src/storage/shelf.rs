@@ -1,7 +1,7 @@
 //! Tracks which snapshots are being read, and deletes old ones.
 //!
 //! Failing to delete an old snapshot is not an error for any caller: it is logged and tried again. A snapshot
-//! that is being read is kept until its last [`Claim`] is dropped, because sled writes into the directory of
+//! that is being read is kept until its last [`SnapshotPin`] is dropped, because sled writes into the directory of
 //! an open database.
 
 use std::collections::{BTreeMap, HashMap};
@@ -33,7 +33,7 @@ pub(super) struct Shelf {
 
 #[derive(Default)]
 struct State {
-    claims: HashMap<String, Weak<Claimed>>,
+    claims: HashMap<String, Weak<PinnedSnapshot>>,
     /// Discarded snapshots, with the number of failed deletions.
     old: BTreeMap<String, u32>,
     /// What is known of the finished snapshots that aren't discarded.
@@ -50,14 +50,14 @@ pub(super) struct Condition {
 }
 
 /// Shared by all claims on one snapshot.
-struct Claimed {
+struct PinnedSnapshot {
     shelf: Arc<Shelf>,
     name: String,
     /// Opened by the first reader and shared, because sled can open a database only once at a time.
     db: Mutex<Option<Arc<dyn Database>>>,
 }
 
-impl Drop for Claimed {
+impl Drop for PinnedSnapshot {
     fn drop(&mut self) {
         if let Some(db) = self.db.get_mut().take() {
             self.shelf.close(db);
@@ -67,9 +67,9 @@ impl Drop for Claimed {
 
 /// Keeps a snapshot from being deleted while it is held. Clones share the claim.
 #[derive(Clone)]
-pub struct Claim(Arc<Claimed>);
+pub struct SnapshotPin(Arc<PinnedSnapshot>);
 
-impl Claim {
+impl SnapshotPin {
     #[must_use]
     pub fn name(&self) -> &str {
         &self.0.name
@@ -126,19 +126,19 @@ impl Shelf {
         }
     }
 
-    pub(crate) fn claim(self: &Arc<Self>, name: &str) -> Claim {
+    pub(crate) fn claim(self: &Arc<Self>, name: &str) -> SnapshotPin {
         let mut state = self.state.lock();
         state.claims.retain(|_, claimed| claimed.strong_count() > 0);
         if let Some(claimed) = state.claims.get(name).and_then(Weak::upgrade) {
-            return Claim(claimed);
+            return SnapshotPin(claimed);
         }
-        let claimed = Arc::new(Claimed {
+        let claimed = Arc::new(PinnedSnapshot {
             shelf: Arc::clone(self),
             name: name.to_owned(),
             db: Mutex::default(),
         });
         state.claims.insert(name.to_owned(), Arc::downgrade(&claimed));
-        Claim(claimed)
+        SnapshotPin(claimed)
     }
 
     /// Marks a snapshot for deletion by [`Shelf::tidy`], as soon as nobody has a claim on it.

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use super::disk::{Database, Disk};
 use super::inspection::is_damage;
-use super::shelf::{Claim, FOLDER, Shelf};
+use super::shelf::{FOLDER, Shelf, SnapshotPin};
 use quorate_base::codec;
 use quorate_base::limits::SNAPSHOT_CHUNK_BYTES;
 
@@ -100,13 +100,13 @@ impl Snapshots {
 
     /// Keeps a snapshot from being deleted while the claim is held.
     #[must_use]
-    pub fn claim(&self, name: &str) -> Claim {
+    pub fn claim(&self, name: &str) -> SnapshotPin {
         self.shelf.claim(name)
     }
 
     /// True if the claim is on a snapshot of this folder.
     #[must_use]
-    pub fn holds(&self, claim: &Claim) -> bool {
+    pub fn holds(&self, claim: &SnapshotPin) -> bool {
         claim.is_on(&self.shelf)
     }
 
@@ -123,11 +123,11 @@ impl Snapshots {
     }
 }
 
-impl Claim {
+impl SnapshotPin {
     /// Reads the whole snapshot, and compares it with its checksum.
     ///
     /// # Errors
-    /// As for [`Claim::read`] and [`SnapshotReader::next`].
+    /// As for [`SnapshotPin::read`] and [`SnapshotReader::next`].
     pub fn verify(&self) -> io::Result<()> {
         let verified = self.read().and_then(|mut reader| {
             while reader.next(SNAPSHOT_CHUNK_BYTES)?.is_some() {}
@@ -271,7 +271,7 @@ impl SnapshotWriter {
 /// Reads a snapshot from front to back. The snapshot is not deleted meanwhile.
 pub struct SnapshotReader {
     db: Arc<dyn Database>,
-    _claim: Claim,
+    _claim: SnapshotPin,
     place: String,
     footer: Footer,
     next: u64,

@@ -54,9 +54,10 @@
 #![warn(unreachable_pub)]
 
 mod admission;
+mod attempts;
 mod committing;
 mod coordinator;
-mod ending;
+mod decisions;
 mod execution;
 pub mod feed;
 mod format;
@@ -65,6 +66,7 @@ mod listing;
 mod now;
 mod optimistic;
 mod plan;
+mod request_loop;
 mod reservation;
 mod resolving;
 mod retried;
@@ -72,10 +74,8 @@ mod route;
 mod scheduler;
 mod scratch;
 pub mod sequencer;
-mod serving;
 mod shared_time;
 mod stamped;
-mod starting;
 
 pub use committing::do_votes_commit;
 pub use coordinator::{Answer, Coordinator, Effect, Part, Query, Txn};
@@ -83,8 +83,8 @@ pub use execution::{Execution, Outcome, Transaction};
 pub use now::Now;
 pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};
+pub use request_loop::{Driver, serve};
 pub use route::{Route, Situation, classify, coordinator_among, with_locks};
 pub use scheduler::{BatchId, Commit, Forwarded, Job, Needs, Next, Number, Protocol, Scheduler, Tried};
 pub use scratch::{Changes, Ran, Scratch};
-pub use serving::{Driver, serve};
 pub use stamped::{Stamped, Used};

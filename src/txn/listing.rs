@@ -6,7 +6,7 @@ use quorate_base::{AttemptId, GroupId, Millis, TxnId};
 use quorate_machine::{Decision, Listing, Row, Staged, State, Wait};
 
 #[derive(Clone, Copy)]
-enum Found<'a> {
+enum CoordinatorTxn<'a> {
     Active(TxnId, &'a Active),
     /// Staged in the log. This leader may or may not have asked the participants yet.
     Staged(&'a Staged),
@@ -21,29 +21,29 @@ impl Coordinator {
     #[must_use]
     pub fn listed(&self, log: &quorate_machine::Coordinator, only: Option<TxnId>) -> Listing {
         let wanted = |txn: &TxnId| only.is_none_or(|only| only == *txn);
-        let mut found: Vec<(Millis, Found<'_>)> = Vec::new();
+        let mut found: Vec<(Millis, CoordinatorTxn<'_>)> = Vec::new();
         let active = self.active.iter().filter(|(txn, _)| wanted(txn));
-        found.extend(active.map(|(&txn, active)| (active.txn.started, Found::Active(txn, active))));
+        found.extend(active.map(|(&txn, active)| (active.txn.started, CoordinatorTxn::Active(txn, active))));
         // Start times are not in the log, so these count as the oldest.
         let staged = log.staged().iter().filter(|(txn, _)| wanted(txn));
         let staged = staged.filter(|(txn, _)| !self.active.contains_key(txn));
-        found.extend(staged.map(|(_, staged)| (0, Found::Staged(staged))));
+        found.extend(staged.map(|(_, staged)| (0, CoordinatorTxn::Staged(staged))));
         let commits = log.unretired().iter().filter(|(txn, _)| wanted(txn));
-        found.extend(commits.map(|(&txn, decision)| (0, Found::Committing(txn, decision))));
+        found.extend(commits.map(|(&txn, decision)| (0, CoordinatorTxn::Committing(txn, decision))));
         if let Some(txn) = only
             && !log.unretired().contains_key(&txn)
             && let Some(decision) = log.decision(txn)
         {
-            found.push((0, Found::Decided(txn, decision)));
+            found.push((0, CoordinatorTxn::Decided(txn, decision)));
         }
         let row = |found| match found {
-            Found::Active(txn, active) => self.active_row(txn, active),
-            Found::Staged(staged) => match self.committing.get(&staged.attempt.txn) {
+            CoordinatorTxn::Active(txn, active) => self.active_row(txn, active),
+            CoordinatorTxn::Staged(staged) => match self.committing.get(&staged.attempt.txn) {
                 Some(committing) => self.committing_row(staged, committing),
                 None => self.staged_row(staged),
             },
-            Found::Committing(txn, decision) => self.decided_row(txn, decision, true),
-            Found::Decided(txn, decision) => self.decided_row(txn, decision, false),
+            CoordinatorTxn::Committing(txn, decision) => self.decided_row(txn, decision, true),
+            CoordinatorTxn::Decided(txn, decision) => self.decided_row(txn, decision, false),
         };
         Listing::oldest(found, |found| Row {
             coordinator: Some(self.group),

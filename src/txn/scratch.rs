@@ -15,7 +15,7 @@ use super::{Optimistic, Transaction};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 use quorate_machine::keyspace::{Keyspace, Object};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::{Command, Condition, Effects, Held, Publication, Rules, Writes};
+use quorate_machine::{Command, Condition, Effects, KeyContent, Publication, Rules, Writes};
 
 /// The result of one transaction.
 #[derive(Debug, Default)]
@@ -31,7 +31,7 @@ pub struct Ran {
 #[derive(Debug, Default)]
 pub struct Changes {
     /// The keys that were written.
-    pub values: Vec<(Bytes, Held)>,
+    pub values: Vec<(Bytes, KeyContent)>,
     pub effects: Effects,
     pub published: Vec<Publication>,
 }
@@ -89,7 +89,7 @@ impl Scratch {
     }
 
     /// Adds the value of a key.
-    pub fn hold(&mut self, key: &[u8], held: Held) {
+    pub fn hold(&mut self, key: &[u8], held: KeyContent) {
         let object = held.map(|(value, expires)| Object::new(value, expires, 1));
         self.keyspace.set(key, object);
     }

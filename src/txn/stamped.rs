@@ -6,12 +6,12 @@ use bytes::Bytes;
 
 use quorate_base::{Mutant, Reply, mutant};
 use quorate_machine::keyspace::Keyspace;
-use quorate_machine::{Command, Condition, Held, Stamp, Touches};
+use quorate_machine::{Command, Condition, KeyContent, Stamp, Touches};
 
 /// A key as a transaction has left it.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Stamped {
-    pub held: Held,
+    pub held: KeyContent,
     /// The key's version; 0 if it is absent.
     pub version: u64,
     /// The version of the transaction's writes at the key's shard.
@@ -29,7 +29,7 @@ pub struct Used {
 #[derive(Debug)]
 struct Key {
     name: Bytes,
-    held: Held,
+    held: KeyContent,
     fate: Fate,
 }
 
@@ -129,7 +129,7 @@ impl Key {
         })
     }
 
-    fn into_held(self) -> Held {
+    fn into_held(self) -> KeyContent {
         if mutant::is(Mutant::StampedValueLost) && self.fate == Fate::Replaced {
             return None;
         }

@@ -54,7 +54,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("base/limits.rs", "BURST_BYTES_MAX CHORE_ENTRIES_MAX EVICT_SAMPLE_KEYS_MAX EXPLAINED_MAX"),
     ("cluster/data_plane/executor/batches/forward.rs", "JOB_BYTES_MAX"),
     ("cluster/data_plane/executor/computed/run.rs", "INSTRUCTIONS_MAX BATCH_INSTRUCTIONS_MAX IN_PLACE_INSTRUCTIONS_MAX"),
-    ("cluster/data_plane/executor/shards/bundling.rs", "REQUEST_BYTES_MAX BYTES_MAX"),
+    ("cluster/data_plane/executor/shards/bundles.rs", "REQUEST_BYTES_MAX BYTES_MAX"),
     ("cluster/data_plane/executor/shards/joined_write.rs", "BYTES_MAX"),
     ("cluster/data_plane/executor/turns.rs", "KEYS_MAX"),
     ("cluster/data_plane/executor/computed/task.rs", "BUFFER_TRANSACTIONS_MAX"),

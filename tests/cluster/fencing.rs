@@ -35,7 +35,7 @@ const END_LIMIT: Duration = Duration::from_secs(90);
 
 /// What the programs have reported.
 #[derive(Default)]
-struct Told {
+struct HolderReports {
     taken: u64,
     /// What was written, by lock.
     written: BTreeMap<String, BTreeSet<String>>,
@@ -45,7 +45,7 @@ struct Told {
     late: u64,
 }
 
-impl Told {
+impl HolderReports {
     /// Notes a line such as `written lock:3 139264/0:7:12/first`.
     fn note(&mut self, line: &str) {
         let mut words = line.split(' ');
@@ -70,7 +70,7 @@ struct Program {
 }
 
 impl Program {
-    fn start(plan: &Plan, told: &Arc<Mutex<Told>>) -> Program {
+    fn start(plan: &Plan, told: &Arc<Mutex<HolderReports>>) -> Program {
         let program = std::env::current_exe().expect("this program has a path");
         let mut child = Command::new(program)
             .args(["--exact", TEST, "--nocapture", "--include-ignored"])
@@ -124,7 +124,7 @@ impl Drop for Program {
 }
 
 /// Waits until more locks were taken, and returns how many there are.
-fn progress(told: &Mutex<Told>, when: &str) -> u64 {
+fn progress(told: &Mutex<HolderReports>, when: &str) -> u64 {
     let before = told.lock().taken;
     eventually(&format!("locks are taken {when}"), STEP_LIMIT, || {
         let taken = told.lock().taken;
@@ -133,7 +133,7 @@ fn progress(told: &Mutex<Told>, when: &str) -> u64 {
 }
 
 /// Stops a program for longer than its leases, while the other one goes on.
-fn pause(program: &Program, told: &Mutex<Told>) {
+fn pause(program: &Program, told: &Mutex<HolderReports>) {
     program.signal("STOP");
     thread::sleep(LEASE * 2);
     progress(told, "while a program is stopped");
@@ -141,7 +141,7 @@ fn pause(program: &Program, told: &Mutex<Told>) {
 }
 
 /// Kills a leader and stops the programs in turn, until enough locks were taken. Returns the number of kills.
-fn disturb(nodes: &mut Nodes, programs: &[Program], told: &Mutex<Told>, wanted: u64) -> u64 {
+fn disturb(nodes: &mut Nodes, programs: &[Program], told: &Mutex<HolderReports>, wanted: u64) -> u64 {
     let mut kills = 0;
     for shard in (0..nodes.config.ring().shards()).cycle() {
         progress(told, "with all nodes");
@@ -206,7 +206,7 @@ fn only_writes_of_the_present_holder_count_while_leaders_die_and_holders_are_sto
     });
     let mut nodes = Nodes::start(|text| text);
     let tasks = (wanted / 50).clamp(40, 200) / PROGRAMS;
-    let (told, begun) = (Arc::new(Mutex::new(Told::default())), now());
+    let (told, begun) = (Arc::new(Mutex::new(HolderReports::default())), now());
     let programs: Vec<Program> = (0..PROGRAMS)
         .map(|number| {
             let nodes = nodes.addresses();

@@ -33,14 +33,14 @@ struct Raised {
 
 /// What a client knows of its writes. Only counters are shared between clients.
 #[derive(Debug, Default)]
-pub struct Known {
+pub struct ClientWrites {
     set: BTreeMap<String, String>,
     raised: BTreeMap<String, Raised>,
     /// The number that each acknowledged INCR returned.
     given: Vec<(String, i64)>,
 }
 
-impl Known {
+impl ClientWrites {
     fn raise(&mut self, key: &str, fate: &Fate) {
         let raised = self.raised.entry(key.to_string()).or_default();
         match fate {
@@ -50,7 +50,7 @@ impl Known {
         }
     }
 
-    pub fn merge(&mut self, other: Known) {
+    pub fn merge(&mut self, other: ClientWrites) {
         self.set.extend(other.set);
         self.given.extend(other.given);
         for (key, more) in other.raised {
@@ -61,7 +61,7 @@ impl Known {
     }
 }
 
-impl fmt::Display for Known {
+impl fmt::Display for ClientWrites {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (acked, unknown) = self.raised.values().fold((0, 0), |sum, raised| {
             (sum.0 + raised.acked, sum.1 + raised.unknown)
@@ -87,9 +87,9 @@ impl Load<'_> {
     fn run(
         &self,
         client: usize,
-        mut step: impl FnMut(&mut Client, &mut Known, usize) -> Option<()>,
-    ) -> Known {
-        let mut known = Known::default();
+        mut step: impl FnMut(&mut Client, &mut ClientWrites, usize) -> Option<()>,
+    ) -> ClientWrites {
+        let mut known = ClientWrites::default();
         let address = self.addresses[client % self.addresses.len()];
         let mut connection = Client::open(address).expect("the node is up");
         for n in 0.. {
@@ -107,7 +107,7 @@ impl Load<'_> {
         (!matches!(fate, Fate::Lost(_))).then_some(())
     }
 
-    fn set_one_by_one(&self, client: usize) -> Known {
+    fn set_one_by_one(&self, client: usize) -> ClientWrites {
         self.run(client, |connection, known, n| {
             let (key, value) = (format!("set:{}:{client}:{n}", self.round), format!("v{n}"));
             let fate = Fate::of(connection.call(&["SET", &key, &value]));
@@ -120,7 +120,7 @@ impl Load<'_> {
     }
 
     /// Sends SETs in pipelines. Each reply is counted by itself.
-    fn set_in_bursts(&self, client: usize) -> Known {
+    fn set_in_bursts(&self, client: usize) -> ClientWrites {
         self.run(client, |connection, known, n| {
             let name = |i| format!("burst:{}:{client}:{n}:{i}", self.round);
             let lines: Vec<String> = (0..BURST).map(|i| format!("SET {} v{i}\r\n", name(i))).collect();
@@ -137,7 +137,7 @@ impl Load<'_> {
         })
     }
 
-    fn count_up(&self, client: usize) -> Known {
+    fn count_up(&self, client: usize) -> ClientWrites {
         self.run(client, |connection, known, n| {
             let key = format!("counter:{}", n % COUNTERS);
             let fate = Fate::of(connection.call(&["INCR", &key]));
@@ -149,7 +149,7 @@ impl Load<'_> {
         })
     }
 
-    fn count_pairs(&self, client: usize) -> Known {
+    fn count_pairs(&self, client: usize) -> ClientWrites {
         self.run(client, |connection, known, n| {
             let [left, right] = &self.pairs[n % self.pairs.len()];
             let fate = Fate::of(connection.multi(&[words(&["INCR", left]), words(&["INCR", right])]));
@@ -183,7 +183,7 @@ pub fn pairs(nodes: &Nodes) -> Vec<[String; 2]> {
 }
 
 /// Runs all kinds of clients until [`LOAD`] requests are acknowledged, and kills all nodes. Returns what the clients know.
-pub fn load_and_kill(nodes: &mut Nodes, round: usize, pairs: &[[String; 2]]) -> Known {
+pub fn load_and_kill(nodes: &mut Nodes, round: usize, pairs: &[[String; 2]]) -> ClientWrites {
     let (acked, stop, addresses) = (AtomicU64::new(0), AtomicBool::new(false), nodes.addresses());
     let load = Load {
         addresses: &addresses,
@@ -213,7 +213,7 @@ pub fn load_and_kill(nodes: &mut Nodes, round: usize, pairs: &[[String; 2]]) -> 
         let early = clients.iter().filter(|client| client.is_finished()).count();
         nodes.kill_all();
         stop.store(true, Ordering::SeqCst);
-        let mut all = Known::default();
+        let mut all = ClientWrites::default();
         for client in clients {
             all.merge(
                 client
@@ -236,7 +236,7 @@ fn get_all(client: &mut Client, keys: &[&String]) -> Vec<Reply> {
 }
 
 /// Asserts that a node has every acknowledged write, and every transaction as a whole.
-pub fn check(nodes: &Nodes, node: u64, known: &Known, pairs: &[[String; 2]]) {
+pub fn check(nodes: &Nodes, node: u64, known: &ClientWrites, pairs: &[[String; 2]]) {
     let mut client = nodes.client(node);
     let keys: Vec<&String> = known.set.keys().collect();
     let replies = get_all(&mut client, &keys);
@@ -271,7 +271,7 @@ pub fn check(nodes: &Nodes, node: u64, known: &Known, pairs: &[[String; 2]]) {
 }
 
 /// Asserts that no transaction stays undecided and no key locked.
-pub fn check_free(nodes: &Nodes, pairs: &[[String; 2]], known: &mut Known) {
+pub fn check_free(nodes: &Nodes, pairs: &[[String; 2]], known: &mut ClientWrites) {
     let mut client = nodes.client(1);
     for key in pairs.iter().flatten() {
         let fate = Fate::of(client.call(&["INCR", key]));
@@ -288,7 +288,7 @@ fn acknowledged_writes_survive_the_kill_of_all_nodes_at_once() {
     allow_elections();
     let mut nodes = Nodes::start(|text| text);
     let pairs = pairs(&nodes);
-    let mut known = Known::default();
+    let mut known = ClientWrites::default();
     for round in 0..ROUNDS {
         known.merge(load_and_kill(&mut nodes, round, &pairs));
         nodes.start_all();

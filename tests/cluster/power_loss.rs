@@ -10,7 +10,7 @@ use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::cluster::kill_all::{Known, check, check_free, load_and_kill, pairs};
+use crate::cluster::kill_all::{ClientWrites, check, check_free, load_and_kill, pairs};
 use test_support::elections::allow_elections;
 use test_support::nodes::{Launch, NODES, Nodes};
 
@@ -115,7 +115,7 @@ fn acknowledged_writes_survive_a_power_loss_of_all_nodes() {
         return;
     };
     let pairs = pairs(&machines.nodes);
-    let mut known = Known::default();
+    let mut known = ClientWrites::default();
     for (round, keep) in ROUNDS.into_iter().enumerate() {
         machines.start(keep, false);
         known.merge(load_and_kill(&mut machines.nodes, round, &pairs));

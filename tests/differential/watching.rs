@@ -23,7 +23,7 @@ use crate::in_process;
 const WATCHERS: usize = 3;
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum WritePath {
     Direct,
     Multi,
     AcrossShards,
@@ -72,15 +72,15 @@ impl Side {
         example.request(UNPACKED, 1, |words| text(call(&mut self.writer, &[], &words)))
     }
 
-    fn write(&mut self, way: Way, words: &[Bytes]) {
+    fn write(&mut self, way: WritePath, words: &[Bytes]) {
         let writer = &mut self.writer;
         match way {
-            Way::Direct => call(writer, &[], words),
-            Way::Script => call(writer, &["EVAL", "return redis.pcall(unpack(ARGV))", "0"], words),
-            Way::Multi | Way::AcrossShards => {
+            WritePath::Direct => call(writer, &[], words),
+            WritePath::Script => call(writer, &["EVAL", "return redis.pcall(unpack(ARGV))", "0"], words),
+            WritePath::Multi | WritePath::AcrossShards => {
                 call(writer, &["MULTI"], &[]);
                 call(writer, &[], words);
-                if matches!(way, Way::AcrossShards) {
+                if matches!(way, WritePath::AcrossShards) {
                     call(writer, &["MSET", "a", "1", "b", "1", "c", "1", "d", "1"], &[]);
                 }
                 call(writer, &["EXEC"], &[])
@@ -89,7 +89,7 @@ impl Side {
     }
 
     /// For each key, whether the write fails a `WATCH` of it.
-    fn aborts(&mut self, way: Way, words: &[Bytes], keys: &[Bytes]) -> Vec<bool> {
+    fn aborts(&mut self, way: WritePath, words: &[Bytes], keys: &[Bytes]) -> Vec<bool> {
         for (watcher, key) in self.watchers.iter_mut().zip(keys.chunks(1)) {
             call(watcher, &["WATCH"], key);
         }
@@ -123,12 +123,17 @@ fn is_comparable(redis: &mut Side, example: &Example) -> bool {
     !is_refused && !repeats_expiry && !words.iter().any(|word| word == "~" || word == "ENTRIESADDED")
 }
 
-fn differences(ours: &mut Side, mut redis: Option<&mut Side>, example: &Example, way: Way) -> Vec<String> {
+fn differences(
+    ours: &mut Side,
+    mut redis: Option<&mut Side>,
+    example: &Example,
+    way: WritePath,
+) -> Vec<String> {
     let (words, mut found) = (ours.set_up(example), Vec::new());
     let Ok(command) = parse(example.spec, &words[1..]) else {
         return vec![format!("{example} is not valid")];
     };
-    if command.waits().is_some() && matches!(way, Way::Direct | Way::Script) {
+    if command.waits().is_some() && matches!(way, WritePath::Direct | WritePath::Script) {
         return found;
     }
     let (keys, rounds): (Words, &[&str]) = match command.touches() {
@@ -177,7 +182,12 @@ fn each_write_fails_the_same_watches_as_in_redis() {
     let mut found = Vec::new();
     for example in examples::all().filter(|example| example.spec.may_write()) {
         let compares = is_comparable(&mut redis, &example);
-        for way in [Way::Direct, Way::Multi, Way::AcrossShards, Way::Script] {
+        for way in [
+            WritePath::Direct,
+            WritePath::Multi,
+            WritePath::AcrossShards,
+            WritePath::Script,
+        ] {
             let mut compare = || differences(&mut ours, compares.then_some(&mut redis), &example, way);
             // Whether a repeated expiry changes its key depends on each server's clock, so a difference has to show twice.
             if !compare().is_empty() {

@@ -360,7 +360,7 @@ fn memcached_items_are_dumped_as_plain_strings() {
         flags: 7,
         stale: false,
         won: false,
-        told: 0,
+        issued_cas: 0,
     }));
     let plain = Value::Str(Blob::from(&b"seven"[..]));
     assert_eq!(rdb::dump(stored.view()), rdb::dump(plain.view()));

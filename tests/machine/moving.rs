@@ -60,7 +60,7 @@ impl Chance {
 }
 
 /// A prepared transaction.
-struct Held {
+struct PreparedTxn {
     key: String,
     at: usize,
     attempt: AttemptId,
@@ -85,7 +85,7 @@ struct World {
     moves: Option<Move>,
     last_id: u64,
     attempts: u64,
-    held: Option<Held>,
+    held: Option<PreparedTxn>,
     watched: Vec<Watched>,
     /// Conditions for absent keys that have existed since.
     outdated: Vec<(String, Condition)>,
@@ -287,7 +287,7 @@ impl World {
             let vote = self.shards[at].ask(first_phase(prepare(attempt, &text)));
             if agrees(&vote) {
                 assert_eq!(vote, self.model.ask(first_phase(prepare(attempt, &text))));
-                self.held = Some(Held { key, at, attempt });
+                self.held = Some(PreparedTxn { key, at, attempt });
                 return;
             }
             assert_eq!(vote, no(No::Again(RetryReason::Moved)));
@@ -297,7 +297,7 @@ impl World {
     }
 
     fn end_transaction(&mut self) {
-        if let Some(Held { at, attempt, .. }) = self.held.take() {
+        if let Some(PreparedTxn { at, attempt, .. }) = self.held.take() {
             let commit = !self.chance.one_in(4);
             for talk in [&mut self.shards[at], &mut self.model] {
                 assert_eq!(talk.ask(finish(attempt, commit)), Response::Done);

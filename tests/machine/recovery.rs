@@ -7,7 +7,7 @@ use quorate_base::slot::{SLOTS, slot_of};
 use quorate_machine::{
     Arrival, Body, Holdings, Machine, Refusal, Request, Response, SlotSet, SlotStep, SlotsCopy,
 };
-use quorate_ring::recovery::{Found, Repair, repair};
+use quorate_ring::recovery::{Repair, RepairInput, repair};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
@@ -180,7 +180,7 @@ impl World {
         let last_entries = (0..)
             .zip(&self.shards)
             .map(|(shard, talk)| (shard, (talk.index, talk.now)));
-        let found = Found {
+        let found = RepairInput {
             owners: &self.map.owners,
             given: &self.map.given,
             held: &held,

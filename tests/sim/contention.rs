@@ -14,7 +14,9 @@ use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::time::Instant;
 
 use self::Release::{ByCommand, ByScript, InTransaction};
-use self::Way::{Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Touch, Watch, WatchOther};
+use self::UpdateMethod::{
+    Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Touch, Watch, WatchOther,
+};
 use crate::client::{Client, Sent, command, text};
 use crate::history::Shared as History;
 use crate::profile::{Profile, Scenario};
@@ -22,7 +24,7 @@ use crate::resuming::Connection;
 use crate::world::{World, client_address};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum UpdateMethod {
     /// Reads two accounts, and writes what it has computed.
     Watch,
     /// The same, but it thinks for most of its turn. Sixteen of them make a longer queue than one try waits for.
@@ -53,7 +55,7 @@ pub enum Release {
 }
 
 /// Locks and lists are keys of their own, so their users compete only with each other.
-pub const MIXTURES: &[&[Way]] = &[
+pub const MIXTURES: &[&[UpdateMethod]] = &[
     &[Watch],
     &[Watch, Plain],
     &[Watch, Multi],
@@ -122,7 +124,7 @@ impl Link {
     }
 
     /// Watches and reads accounts. `None`: it has given up.
-    async fn watch(&mut self, way: Way, keys: &str) -> Option<Vec<i64>> {
+    async fn watch(&mut self, way: UpdateMethod, keys: &str) -> Option<Vec<i64>> {
         let mut expected = None;
         if way == CompareAndSet {
             expected = Some(self.balances(keys).await);
@@ -140,7 +142,7 @@ impl Link {
     }
 
     /// One try. Returns whether it has committed.
-    async fn write(&mut self, way: Way, (from, to): (&str, &str), owner: usize) -> bool {
+    async fn write(&mut self, way: UpdateMethod, (from, to): (&str, &str), owner: usize) -> bool {
         let (transfer, lock) = (
             format!("DECR {from}; INCR {to}"),
             format!("lock:{}", from.min(to)),
@@ -202,7 +204,7 @@ struct Measured {
 }
 
 /// The commits of the slowest client, and of the median one. Those that only [`Touch`] don't count, since they wait in fewer queues.
-fn least_and_median(commits: &[usize], ways: &[Way]) -> (usize, usize) {
+fn least_and_median(commits: &[usize], ways: &[UpdateMethod]) -> (usize, usize) {
     let counted = commits
         .iter()
         .zip(ways.iter().cycle())
@@ -213,7 +215,7 @@ fn least_and_median(commits: &[usize], ways: &[Way]) -> (usize, usize) {
 }
 
 /// A client that is alone takes the ways in turn. Otherwise each keeps to one.
-async fn measure(links: &mut [Link], ways: &[Way], keys: usize) -> Measured {
+async fn measure(links: &mut [Link], ways: &[UpdateMethod], keys: usize) -> Measured {
     let (clients, name) = (links.len(), |key: usize| format!("{keys}:{key}"));
     let name = |key| format!("{clients}:{}", name(key));
     if ways.contains(&Pop) {
@@ -284,7 +286,7 @@ async fn watch_beside_aborts(watcher: &mut Link) {
     assert_eq!(watcher.run("MGET quiet commits").await, format!("[1, {COMMITS}]"));
 }
 
-async fn contend(ways: &[Way], history: History) {
+async fn contend(ways: &[UpdateMethod], history: History) {
     let link = |client: usize| match client % 5 {
         4 => Link::Resumable(Box::new(Connection::never_cut(client as u64, &history))),
         _ => Link::Plain(Client::new(client_address(client % 3))),

@@ -8,7 +8,7 @@ use test_support::checker::linear;
 use test_support::checker::list_append::{self, Txn};
 use test_support::checker::register::{Register, RegisterOperation};
 
-use crate::once::Known;
+use crate::once::ClientOutcome;
 use crate::shape::Lists;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub struct History {
     /// Transactions with an unknown outcome: the id to ask for, and their index in `txns`.
     pub unknown: RefCell<Vec<(String, usize)>>,
     /// Requests that carry the client's own number: their element, and what the client learned about them.
-    pub numbered: RefCell<Vec<(u64, Known)>>,
+    pub numbered: RefCell<Vec<(u64, ClientOutcome)>>,
     /// Nodes that have crashed at least once.
     pub crashed: RefCell<BTreeSet<u64>>,
     /// Nodes whose disks are gone for good. Nobody may get their ids.

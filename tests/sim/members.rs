@@ -30,7 +30,7 @@ const PLANNED: Duration = Duration::from_secs(60);
 const LOOK_AT_PLANS: Duration = Duration::from_millis(500);
 
 /// What a node has kept about its cluster.
-pub struct Kept {
+pub struct StoredMembership {
     pub node: NodeId,
     pub map: ClusterMap,
     pub refilling: bool,
@@ -67,7 +67,7 @@ fn unfinished(map: &ClusterMap) -> Option<String> {
 
 impl World<'_> {
     /// What the node on a host has kept about its cluster. `None` if it belongs to none yet.
-    pub fn kept(&self, host: usize) -> Option<Kept> {
+    pub fn kept(&self, host: usize) -> Option<StoredMembership> {
         let disk = self.hosts[host].disk.copy_of("store");
         let store = Store::open(Arc::new(disk)).ok()?;
         let Identity {
@@ -76,7 +76,7 @@ impl World<'_> {
             ..
         } = Identity::find(&store).ok()??;
         let map = last_map(&store).ok()??;
-        Some(Kept { node, map, refilling })
+        Some(StoredMembership { node, map, refilling })
     }
 
     /// The newest map that a node has kept, which is at most some 100 ms old.

@@ -28,10 +28,10 @@ const RETRANSMIT: Duration = Duration::from_millis(200);
 
 /// The peers from which a node currently reads nothing.
 #[derive(Clone, Default)]
-pub struct PausedPeers(Arc<Mutex<Held>>);
+pub struct PausedPeers(Arc<Mutex<NetworkState>>);
 
 #[derive(Default)]
-struct Held {
+struct NetworkState {
     peers: BTreeSet<IpAddr>,
     reset: BTreeSet<IpAddr>,
     lossy: BTreeMap<IpAddr, SmallRng>,

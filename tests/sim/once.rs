@@ -20,19 +20,19 @@ const TRIES: u32 = 8;
 
 /// How a request ended, as far as its client knows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum ClientOutcome {
     Done,
     Aborted,
     Open,
 }
 
-impl Known {
+impl ClientOutcome {
     /// Whether the request may have been executed so many times.
     pub fn allows(self, runs: i64) -> bool {
         match self {
-            Known::Done => runs == 1,
-            Known::Aborted => runs == 0,
-            Known::Open => runs <= 1,
+            ClientOutcome::Done => runs == 1,
+            ClientOutcome::Aborted => runs == 0,
+            ClientOutcome::Open => runs <= 1,
         }
     }
 }
@@ -54,7 +54,7 @@ impl Worker {
         let (session, seq) = (format!("{:x}", 0xc0de_0000 + self.id), element.to_string());
         let as_exec = self.rng.random_bool(0.3);
         let mut wanted = self.rng.random_range(1..4);
-        let mut known = Known::Open;
+        let mut known = ClientOutcome::Open;
         let first = Instant::now();
         for copy in (0..TRIES).take_while(|_| is_remembered(first)) {
             // The last argument says that all earlier numbers of this client are finished.
@@ -71,8 +71,8 @@ impl Worker {
             let Sent::Replied(replies) = sent else { continue };
             let reply = replies.last().expect("each command is answered");
             if matches!(reply, Frame::Error(why) if why.starts_with("ABORTED ")) {
-                assert_ne!(known, Known::Done, "{counter}: aborted after it was done");
-                known = Known::Aborted;
+                assert_ne!(known, ClientOutcome::Done, "{counter}: aborted after it was done");
+                known = ClientOutcome::Aborted;
                 break;
             }
             if let Verdict::Done(reply) = verdict(reply) {
@@ -85,7 +85,7 @@ impl Worker {
                     Some(1),
                     "copy {copy} of a numbered request on {counter}: {reply:?}"
                 );
-                known = Known::Done;
+                known = ClientOutcome::Done;
                 wanted -= 1;
                 if wanted == 0 {
                     break;
@@ -93,9 +93,9 @@ impl Worker {
             }
         }
         self.history.count(match known {
-            Known::Done => "numbered requests done",
-            Known::Aborted => "numbered requests aborted",
-            Known::Open => "numbered requests open",
+            ClientOutcome::Done => "numbered requests done",
+            ClientOutcome::Aborted => "numbered requests aborted",
+            ClientOutcome::Open => "numbered requests open",
         });
         let client = self.id;
         self.history

@@ -10,7 +10,7 @@ use redis_protocol::resp2::types::BytesFrame as Frame;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::{Client, Sent, TIMEOUT, Verdict, command, number, text, verdict};
-use crate::once::{Known, is_remembered};
+use crate::once::{ClientOutcome, is_remembered};
 use crate::resuming::Connection;
 use crate::shape::one_of;
 use crate::verify::{RESOLVED, ask, until};
@@ -35,7 +35,7 @@ struct Visit {
     session: u64,
     form: Form,
     began: Instant,
-    known: Known,
+    known: ClientOutcome,
 }
 
 impl Visit {
@@ -59,10 +59,10 @@ impl Visit {
         }
     }
 
-    fn learn(&mut self, known: Known) {
+    fn learn(&mut self, known: ClientOutcome) {
         let (key, before) = (self.key(), self.known);
         assert!(
-            before == Known::Open || before == known,
+            before == ClientOutcome::Open || before == known,
             "an outcome changes: the write of {key} is {before:?}, and then {known:?}"
         );
         self.known = known;
@@ -74,7 +74,7 @@ impl Visit {
             runs == Some(1),
             "a retry runs twice: {form:?} increments {key} to {runs:?}"
         );
-        self.learn(Known::Done);
+        self.learn(ClientOutcome::Done);
     }
 }
 
@@ -89,7 +89,7 @@ impl Worker {
                     &[Form::Call, Form::Call, Form::Exec, Form::Script, Form::Steps],
                 ),
                 began: Instant::now(),
-                known: Known::Open,
+                known: ClientOutcome::Open,
             };
             self.send_copy(&mut visit).await;
             self.history.count("short sessions");
@@ -122,7 +122,7 @@ impl Worker {
             Verdict::Done(Frame::Array(replies)) => visit.learn_runs(number(&replies[0])),
             Verdict::Done(reply) => visit.learn_runs(number(&reply)),
             _ if matches!(reply, Frame::Error(why) if why.starts_with("ABORTED ")) => {
-                visit.learn(Known::Aborted);
+                visit.learn(ClientOutcome::Aborted);
             }
             Verdict::Refused | Verdict::Unknown(_) => {}
         }
@@ -159,8 +159,8 @@ impl Worker {
             let start = Instant::now();
             let known = until(Duration::from_millis(50), async || {
                 match text(&ask(&mut client, &["TXN", "STATUS", &id, "RECENT"]).await).as_deref() {
-                    Some("committed") => return Some(Known::Done),
-                    Some("aborted") => return Some(Known::Aborted),
+                    Some("committed") => return Some(ClientOutcome::Done),
+                    Some("aborted") => return Some(ClientOutcome::Aborted),
                     status => assert!(
                         start.elapsed() < RESOLVED,
                         "an outcome stays unknown: {id} is {status:?}"

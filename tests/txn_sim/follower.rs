@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use quorate_base::Millis;
-use quorate_machine::{Batch, Condition, Footprint, Held, Machine, Read, ReadOutcome, Seen};
+use quorate_machine::{Batch, Condition, Footprint, KeyContent, Machine, Read, ReadOutcome, Seen};
 
 use super::checks::check;
 use super::log::thawed;
@@ -38,7 +38,7 @@ impl Follower {
     }
 
     /// As `src/raft/lease/holding.rs`. `None`: the read has to ask the leader.
-    fn read(&self, read: &Read, now: Millis) -> Option<(Held, u64)> {
+    fn read(&self, read: &Read, now: Millis) -> Option<(KeyContent, u64)> {
         let unapplied = self.received.iter().map(|(footprint, _)| footprint);
         if self.machine.as_shard()?.may_change(read, unapplied.clone()) {
             return None;
@@ -49,7 +49,7 @@ impl Follower {
 }
 
 /// The value and version of the key that was read.
-fn found(outcome: ReadOutcome) -> Option<(Held, u64)> {
+fn found(outcome: ReadOutcome) -> Option<(KeyContent, u64)> {
     let ReadOutcome::Ready(Seen::Values { mut held, touched }) = outcome else {
         return None;
     };

@@ -528,7 +528,7 @@ impl World {
         self.ask_to_forget(shard);
     }
 
-    /// Asks whether the votes that a shard keeps are still needed, like `src/cluster/data_plane/commit/forgetting.rs`.
+    /// Asks whether the votes that a shard keeps are still needed, like `src/cluster/data_plane/commit/kept_votes.rs`.
     pub fn ask_to_forget(&mut self, shard: usize) {
         let log = &self.shards[shard];
         let group = log.group;

@@ -15,15 +15,15 @@ fn claim_of(cluster: &str) -> String {
 }
 
 /// A backup that is being written. It is deleted unless it is finished.
-pub struct Claim {
+pub struct UnfinishedBackup {
     pub folder: Object,
     cluster: String,
     is_finished: bool,
 }
 
-impl Claim {
+impl UnfinishedBackup {
     /// `None`: the name is taken. Of two that claim it at once, at least one sees the other's claim.
-    pub fn new(folder: Object, cluster: &str) -> io::Result<Option<Claim>> {
+    pub fn new(folder: Object, cluster: &str) -> io::Result<Option<UnfinishedBackup>> {
         if !folder.list()?.is_empty() {
             return Ok(None);
         }
@@ -33,7 +33,7 @@ impl Claim {
             folder.join(&own).delete()?;
             return Ok(None);
         }
-        Ok(Some(Claim {
+        Ok(Some(UnfinishedBackup {
             folder,
             cluster: cluster.into(),
             is_finished: false,
@@ -50,7 +50,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for UnfinishedBackup {
     fn drop(&mut self) {
         if self.is_finished {
             return;

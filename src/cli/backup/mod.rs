@@ -70,11 +70,11 @@ pub struct BackupOptions {
     #[command(flatten)]
     nodes: NodeOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<BackupCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum BackupCommand {
     /// Verify a backup's checksums, and that every value can be decoded.
     ///
     /// Exit code: 1 if something is wrong, 2 if there is no backup.
@@ -95,8 +95,8 @@ enum What {
 /// stored but lacks keys or `--keep` has failed, for which a repetition is no cure.
 pub fn run(options: &BackupOptions) -> ExitCode {
     let to = match (&options.what, &options.to) {
-        (Some(What::Verify { from }), _) => return verify::run(from),
-        (Some(What::Replay(options)), _) => return replay::run(options),
+        (Some(BackupCommand::Verify { from }), _) => return verify::run(from),
+        (Some(BackupCommand::Replay(options)), _) => return replay::run(options),
         (None, Some(to)) => to,
         (None, None) => return ExitCode::from(2),
     };

@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate::client::{Client, Options};
 use quorate::host::system_clock;
-use quorate::import::{self, BackupFile, Check, Existing, Follow, How};
+use quorate::import::{self, BackupFile, Check, Existing, Follow, JobOptions};
 
 use super::bar;
 use super::blob::Blob;
@@ -120,7 +120,7 @@ async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Re
     let rewinds = !options.no_rewind && announce_rewind(manifest);
     let files = check(stored, rewinds)?;
     raise_versions(&client, manifest).await?;
-    let how = How {
+    let how = JobOptions {
         existing: match (options.replace, options.merge) {
             (true, _) => Existing::Replace,
             (_, true) => Existing::Keep,

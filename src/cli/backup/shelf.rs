@@ -5,7 +5,7 @@ use std::path::Path;
 
 use tempfile::TempDir;
 
-use super::bucket::{self, Claim};
+use super::bucket::{self, UnfinishedBackup};
 use super::directory::Directory;
 use super::manifest::{self, Manifest};
 use super::place::Place;
@@ -25,7 +25,7 @@ pub enum Shelf {
 /// A new backup. It is deleted unless it is finished.
 pub enum Unfinished<'a> {
     Directory(&'a Directory, TempDir),
-    Bucket(Claim),
+    Bucket(UnfinishedBackup),
 }
 
 impl Shelf {
@@ -54,7 +54,9 @@ impl Shelf {
         Ok(match self {
             Shelf::Directory(directory) if directory.has(&name) => None,
             Shelf::Directory(directory) => Some(Unfinished::Directory(directory, directory.begin()?)),
-            Shelf::Bucket(prefix) => Claim::new(prefix.join(&name), cluster)?.map(Unfinished::Bucket),
+            Shelf::Bucket(prefix) => {
+                UnfinishedBackup::new(prefix.join(&name), cluster)?.map(Unfinished::Bucket)
+            }
         })
     }
 

@@ -15,11 +15,11 @@ pub struct HaltedOptions {
     #[command(flatten)]
     list: ListOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<HaltedCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum HaltedCommand {
     /// Drop all commands of the entry, on all replicas and for good.
     ///
     /// Refused if a node doesn't answer, or has applied the entry. If interrupted, run the same command again.
@@ -39,8 +39,8 @@ struct Entry {
 pub fn run(options: &HaltedOptions) -> ExitCode {
     let (word, done, Entry { group, index }) = match &options.what {
         None => return list(&options.list, &["QUORATE", "HALTED"], show),
-        Some(What::Skip(entry)) => ("SKIP", "skipped", entry),
-        Some(What::Retry(entry)) => ("RETRY", "retrying", entry),
+        Some(HaltedCommand::Skip(entry)) => ("SKIP", "skipped", entry),
+        Some(HaltedCommand::Retry(entry)) => ("RETRY", "retrying", entry),
     };
     let done =
         format!("{done} log entry {index} of {group}; `quorate status` shows when its replicas are back");

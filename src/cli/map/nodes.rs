@@ -16,11 +16,11 @@ pub struct NodesOptions {
     #[command(flatten)]
     list: ListOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<NodesCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum NodesCommand {
     /// Move a node's replicas to other nodes, then remove it from the cluster permanently.
     ///
     /// Returns without waiting for the moves. The node's id is never reused.
@@ -38,11 +38,11 @@ enum What {
 pub fn run(options: &NodesOptions) -> ExitCode {
     let (word, id, done) = match &options.what {
         None => return list(&options.list, &["QUORATE", "NODES"], show),
-        Some(What::Remove { id }) => {
+        Some(NodesCommand::Remove { id }) => {
             let done = format!("removing node {id}; `quorate nodes` shows how many replicas it still has");
             ("REMOVE", id, done)
         }
-        Some(What::Keep { id }) => ("KEEP", id, format!("node {id} stays in the cluster")),
+        Some(NodesCommand::Keep { id }) => ("KEEP", id, format!("node {id} stays in the cluster")),
     };
     change(&options.list, &["QUORATE", word, &id.to_string()], &done)
 }

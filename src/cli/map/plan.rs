@@ -15,11 +15,11 @@ pub struct PlanOptions {
     #[command(flatten)]
     list: ListOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<PlanCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum PlanCommand {
     /// Cancel a replica move that is in progress. The group keeps its replicas.
     ///
     /// If the cause remains, the cluster plans another move. If the cause is a node's removal, cancel that with `quorate nodes keep`.
@@ -32,7 +32,7 @@ enum What {
 pub fn run(options: &PlanOptions) -> ExitCode {
     match &options.what {
         None => list(&options.list, &["QUORATE", "PLAN"], show),
-        Some(What::Cancel { group }) => {
+        Some(PlanCommand::Cancel { group }) => {
             let done = format!("{group} keeps its replicas");
             change(&options.list, &["QUORATE", "CANCEL", group], &done)
         }

@@ -14,11 +14,11 @@ pub struct ReplicasOptions {
     #[command(flatten)]
     list: ListOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<ReplicasCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum ReplicasCommand {
     /// Change the number of replicas of all groups, online. Returns without waiting for the moves.
     Set {
         /// An odd number, at most that of the nodes. With 3, one node can fail; with 5, two.
@@ -27,7 +27,7 @@ enum What {
 }
 
 pub fn run(options: &ReplicasOptions) -> ExitCode {
-    let Some(What::Set { replicas }) = &options.what else {
+    let Some(ReplicasCommand::Set { replicas }) = &options.what else {
         return list(&options.list, &["QUORATE", "REPLICAS"], show);
     };
     let done =

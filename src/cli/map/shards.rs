@@ -18,11 +18,11 @@ pub struct ShardsOptions {
     #[command(flatten)]
     list: ListOptions,
     #[command(subcommand)]
-    what: Option<What>,
+    what: Option<ShardsCommand>,
 }
 
 #[derive(Debug, Subcommand)]
-enum What {
+enum ShardsCommand {
     /// Reshard online: rebalance the keys over this number of shards.
     ///
     /// Creates missing shards, or drains surplus ones into the others. With the current number, it only rebalances. Returns without waiting
@@ -60,7 +60,7 @@ pub fn run(options: &ShardsOptions) -> ExitCode {
     let later = "`quorate shards` shows the progress";
     match &options.what {
         None => list(&options.list, &["QUORATE", "SHARDS"], show),
-        Some(What::Set { shards }) => {
+        Some(ShardsCommand::Set { shards }) => {
             let request = ["QUORATE", "SHARDS", "SET", shards.as_str()];
             let done = if shards == "auto" {
                 "the cluster now chooses its number of shards".to_owned()
@@ -69,13 +69,13 @@ pub fn run(options: &ShardsOptions) -> ExitCode {
             };
             change(&options.list, &request, &done)
         }
-        Some(What::Move { from, to, slots }) => {
+        Some(ShardsCommand::Move { from, to, slots }) => {
             let mut request = vec!["QUORATE", "SHARDS", "MOVE", from.as_str(), to.as_str()];
             request.extend(slots.as_deref());
             let done = format!("migrating slots from shard {from} to shard {to}; {later}");
             change(&options.list, &request, &done)
         }
-        Some(What::Stop) => {
+        Some(ShardsCommand::Stop) => {
             let done = "no new slot migrations will start, and the number of shards is fixed";
             change(&options.list, &["QUORATE", "SHARDS", "STOP"], done)
         }

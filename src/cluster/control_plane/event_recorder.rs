@@ -23,7 +23,7 @@ use quorate_ring::Ring;
 const EVERY: Duration = Duration::from_millis(500);
 
 /// What a node knows at one look.
-struct Known {
+struct ClusterObservation {
     map: Arc<ClusterMap>,
     ring: Arc<Ring>,
     settings: Arc<StoredSettings>,
@@ -32,13 +32,13 @@ struct Known {
     leaders: BTreeMap<GroupId, NodeId>,
 }
 
-impl Known {
-    fn of(node: &Node, last_leaders: &BTreeMap<GroupId, NodeId>) -> Known {
+impl ClusterObservation {
+    fn of(node: &Node, last_leaders: &BTreeMap<GroupId, NodeId>) -> ClusterObservation {
         let leaders = node.local_groups().into_iter().filter_map(|group| {
             let leader = group.leader().0.or(last_leaders.get(&group.id()).copied());
             Some((group.id(), leader?))
         });
-        Known {
+        ClusterObservation {
             map: node.known_map(),
             ring: node.ring(),
             settings: node.settings().stored(),
@@ -47,7 +47,7 @@ impl Known {
         }
     }
 
-    fn compare(&self, new: &Known, changes: &mut Changes) {
+    fn compare(&self, new: &ClusterObservation, changes: &mut Changes) {
         changes.of_leaders(&self.leaders, &new.leaders);
         if self.map.epoch != new.map.epoch {
             changes.of_map(&self.map, &new.map);
@@ -82,11 +82,14 @@ pub fn record_events(node: &Node) {
     );
     start.add(EventKind::Node, format!("start {me}"), text);
     log.events.record(start.events);
-    let (mut known, mut conditions) = (Known::of(&node, &BTreeMap::new()), Conditions::default());
+    let (mut known, mut conditions) = (
+        ClusterObservation::of(&node, &BTreeMap::new()),
+        Conditions::default(),
+    );
     quorate_host::spawn(async move {
         loop {
             tokio::time::sleep(until_beat(EVERY)).await;
-            let (new, mut changes) = (Known::of(&node, &known.leaders), look());
+            let (new, mut changes) = (ClusterObservation::of(&node, &known.leaders), look());
             known.compare(&new, &mut changes);
             known = new;
             let is_reachable = |other| {

@@ -55,22 +55,22 @@ pub(crate) struct Scheduled {
 }
 
 /// What the task of a job is told. It gets the job back with it.
-pub(crate) enum Told {
+pub(crate) enum JobSignal {
     /// The job is a batch by itself, which its task runs.
     Run(Box<Scheduled>, Place),
     /// Its batch has ended, and has sent this to groups.
     Ended(Box<Scheduled>, Next, Arc<[Sent]>),
 }
 
-pub(crate) struct Waiting {
+pub(crate) struct QueuedJob {
     pub one: Box<Scheduled>,
-    pub task: oneshot::Sender<Told>,
+    pub task: oneshot::Sender<JobSignal>,
     pub caller: Option<Caller>,
 }
 
 #[derive(Default)]
 pub(crate) struct Jobs {
-    scheduler: Mutex<Scheduler<Waiting>>,
+    scheduler: Mutex<Scheduler<QueuedJob>>,
     has_news: Notify,
     linger: Arc<Linger>,
     orders: AtomicU64,
@@ -147,13 +147,13 @@ impl Jobs {
         needs: Needs,
         one: Box<Scheduled>,
         caller: Option<Caller>,
-    ) -> oneshot::Receiver<Told> {
+    ) -> oneshot::Receiver<JobSignal> {
         let (task, told) = oneshot::channel();
         self.linger.note_input(Stage::Batches);
         if self
             .scheduler
             .lock()
-            .enter(one.order, needs, Waiting { one, task, caller })
+            .enter(one.order, needs, QueuedJob { one, task, caller })
         {
             self.has_news.notify_one();
         }
@@ -161,7 +161,7 @@ impl Jobs {
     }
 
     /// Waits until batches may be able to start, and returns those that can.
-    pub(crate) async fn start(self: &Arc<Self>) -> Vec<(Place, Vec<Waiting>)> {
+    pub(crate) async fn start(self: &Arc<Self>) -> Vec<(Place, Vec<QueuedJob>)> {
         self.has_news.notified().await;
         self.linger.until_quiet(Stage::Batches).await;
         let started = self.scheduler.lock().start();

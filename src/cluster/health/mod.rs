@@ -30,7 +30,7 @@ pub(crate) use self::delays::{Delay, Delays, Slowness};
 use self::dropouts::Dropouts;
 pub(crate) use self::pauses::Pauses;
 use self::peers::Peer;
-pub(crate) use self::peers::{Answering, Heard};
+pub(crate) use self::peers::{Answering, PulseAnswer};
 pub use self::report::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
 pub(crate) use self::sick::Sick;
 pub use self::sick_status::SickStatus;
@@ -184,7 +184,7 @@ impl Health {
     }
 
     /// Takes the result of a pulse. `None`: the peer did not answer in time, or is still starting.
-    pub(crate) fn hear(&self, node: NodeId, took: Duration, heard: Option<Heard>) {
+    pub(crate) fn hear(&self, node: NodeId, took: Duration, heard: Option<PulseAnswer>) {
         self.delays.note(Delay::RoundTrip(node), took);
         self.state.lock().peers.entry(node).or_default().hear(took, heard);
     }

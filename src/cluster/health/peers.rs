@@ -24,7 +24,7 @@ const TRIPS_MAX: usize = 30;
 
 /// A peer's answer to a pulse.
 #[derive(Default)]
-pub(crate) struct Heard {
+pub(crate) struct PulseAnswer {
     pub has_slow_disk: bool,
     /// Whether one of the two nodes is busy.
     pub is_busy: bool,
@@ -52,7 +52,7 @@ pub(super) struct Peer {
     pub report: Option<Arc<Report>>,
     pub has_slow_disk: bool,
     pub misses: u32,
-    /// When it has last answered, and its [`Heard::contact_ms`] then.
+    /// When it has last answered, and its [`PulseAnswer::contact_ms`] then.
     pub heard: Option<Instant>,
     pub contact_ms: Option<Millis>,
     /// Since when it has missed no pulse.
@@ -65,7 +65,7 @@ pub(super) struct Peer {
 
 impl Peer {
     /// `None`: it did not answer in time, or is still starting.
-    pub(super) fn hear(&mut self, took: Duration, heard: Option<Heard>) {
+    pub(super) fn hear(&mut self, took: Duration, heard: Option<PulseAnswer>) {
         let Some(heard) = heard else {
             (self.misses, self.steady_since) = (self.misses.saturating_add(1), None);
             return;
@@ -139,10 +139,10 @@ mod tests {
             for _ in 0..TRIPS_MAX {
                 peer.hear(
                     ms(took),
-                    Some(Heard {
+                    Some(PulseAnswer {
                         is_busy,
                         lag: ms(2),
-                        ..Heard::default()
+                        ..PulseAnswer::default()
                     }),
                 );
             }

@@ -30,7 +30,7 @@ use crate::data_plane::executor::guests::Guests;
 use crate::data_plane::executor::interactive::Drafts;
 use crate::data_plane::executor::interactive::reads::DraftReads;
 use crate::data_plane::executor::planner::Planner;
-use crate::data_plane::executor::shards::bundling::Bundles;
+use crate::data_plane::executor::shards::bundles::Bundles;
 use crate::data_plane::executor::shards::independent::Independent;
 use crate::data_plane::executor::shards::plans::Plans;
 use crate::data_plane::executor::shards::reader::Reader;

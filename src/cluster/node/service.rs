@@ -475,7 +475,7 @@ async fn slot_loads(group: Group, router: &Router) -> Result<PeerReply, GroupErr
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_machine::map::{Move, Why};
+    use quorate_machine::map::{Move, MoveReason};
 
     #[test]
     fn a_replica_that_moves_here_does_not_hold_up_an_upgrade() {
@@ -483,7 +483,7 @@ mod tests {
         let step = Move {
             to: Some(4),
             from: Some(3),
-            why: Why::Balance,
+            why: MoveReason::Balance,
             since: 7,
         };
         let map = ClusterMap {

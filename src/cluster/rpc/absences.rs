@@ -15,7 +15,7 @@ use super::messages::{Failure, PeerReply};
 use super::router::Router;
 use quorate_base::bounds::ENTRY_CALLS_MAX;
 use quorate_base::{Error, GroupId, NodeId};
-use quorate_raft::halting::{Contents, EntryId, Obstacle, Standing, Step};
+use quorate_raft::halting::{Contents, EntryId, HaltReason, Standing, Step};
 
 /// For how long a peer's list counts.
 const LASTS: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ pub struct Absence {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Halt {
     pub entry: EntryId,
-    pub obstacle: Obstacle,
+    pub obstacle: HaltReason,
     /// `None`: the node can't read the entry.
     pub contents: Option<Contents>,
 }
@@ -62,8 +62,8 @@ impl fmt::Display for Absence {
             write!(f, " ({})", names.join(", "))?;
         }
         f.write_str(match halt.obstacle {
-            Obstacle::Deaths => ", on which the node has crashed repeatedly",
-            Obstacle::Hold => ", because a command to skip or retry it has not finished",
+            HaltReason::CrashLoop => ", on which the node has crashed repeatedly",
+            HaltReason::Hold => ", because a command to skip or retry it has not finished",
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Sends the requests of a bundle to their group, and answers the bundles of other nodes. `executor/shards/bundling.rs` forms them.
+//! Sends the requests of a bundle to their group, and answers the bundles of other nodes. `executor/shards/bundles.rs` forms them.
 //!
 //! ```text
 //!  bundle ─▶ one look at the route ─┬─ the replica here ────────────────────────────────────▶ answers, by position ─▶ seats
@@ -16,10 +16,10 @@ use futures::future::select;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::asking::{TRY, decoded, encode_request};
 use super::caller::UNWATCHED;
 use super::incoming::respond;
 use super::lazy_timeout::if_quick;
+use super::leader_calls::{TRY, decoded, encode_request};
 use super::messages::{Bundled, BundledReply, Failure, PeerReply, PeerRequest};
 use super::router::Router;
 use super::seats::Seats;

@@ -150,8 +150,8 @@ impl Callers {
     }
 
     /// Counts the only caller's request as waiting from this time on. Within another such wait, it changes nothing.
-    pub(crate) fn wait_from(&self, at: Instant) -> Waiting<'_> {
-        Waiting(self.only().filter(|caller| {
+    pub(crate) fn wait_from(&self, at: Instant) -> WaitGuard<'_> {
+        WaitGuard(self.only().filter(|caller| {
             let mut waits_from = caller.0.waits_from.lock();
             let is_outermost = waits_from.is_none();
             waits_from.get_or_insert(at);
@@ -159,7 +159,7 @@ impl Callers {
         }))
     }
 
-    /// Interrupts a [`Waiting`]: a client's own slow script is no sign of trouble.
+    /// Interrupts a [`WaitGuard`]: a client's own slow script is no sign of trouble.
     pub(crate) fn begin_work(&self) -> Option<Working<'_>> {
         let caller = self.only()?;
         let waits_from = caller.0.waits_from.lock().take()?;
@@ -172,9 +172,9 @@ impl Callers {
 }
 
 /// A caller's request counts as waiting until this is dropped.
-pub struct Waiting<'a>(Option<&'a Caller>);
+pub struct WaitGuard<'a>(Option<&'a Caller>);
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         if let Some(caller) = self.0 {
             *caller.0.waits_from.lock() = None;
@@ -182,7 +182,7 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// A [`Waiting`] is interrupted until this is dropped.
+/// A [`WaitGuard`] is interrupted until this is dropped.
 pub(crate) struct Working<'a> {
     caller: &'a Caller,
     waits_from: Instant,

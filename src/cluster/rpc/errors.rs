@@ -1,6 +1,6 @@
 //! The errors that clients get for refusals and unexpected answers.
 
-use super::asking::RouteError;
+use super::leader_calls::RouteError;
 use super::messages::PeerReply;
 use quorate_base::{Error, RequestId};
 use quorate_machine::Refusal;

@@ -4,7 +4,6 @@
 pub(crate) mod absences;
 pub(crate) mod activity;
 pub(crate) mod agreed;
-pub(crate) mod asking;
 pub(crate) mod bundles;
 pub mod caller;
 pub(crate) mod disks;
@@ -14,6 +13,7 @@ pub(crate) mod incoming;
 pub(crate) mod known_map;
 pub(crate) mod known_users;
 mod lazy_timeout;
+pub(crate) mod leader_calls;
 pub(crate) mod messages;
 mod nearest;
 mod newer_map;

@@ -1,4 +1,4 @@
-//! Knows where the leaders and replicas of groups are. `asking.rs` and `bundles.rs` send requests there.
+//! Knows where the leaders and replicas of groups are. `leader_calls.rs` and `bundles.rs` send requests there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,7 +1,7 @@
 //! The answers to the requests of a bundle, by position. Each request waits at its own seat, so none waits for another one's answer.
 //!
 //! A seat has no timer and no channel. The bundle's one timer finds the requests whose time is nearly over, or whose clients have given up.
-//! Only those go on with timers of their own (`asking.rs`).
+//! Only those go on with timers of their own (`leader_calls.rs`).
 
 use std::future::poll_fn;
 use std::sync::{Arc, OnceLock};

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::traces::{self, Traced, What};
+use super::traces::{self, SpanSubject, Traced};
 use quorate_base::spent::micros;
 use quorate_base::{GroupId, Spent, TxnId};
 use quorate_machine::{Body, No, Refusal, Request, Response, Vote};
@@ -90,7 +90,7 @@ impl Begun {
         }
         tracing::debug!(target: TARGET, %txn, %group, step = name, answer = ending().1, took = ?ending().0, %spent, "a step has ended");
         if let Some(exporter) = traces::exporter_of(txn) {
-            let (what, (took, outcome)) = (What::Step(group, spent), ending());
+            let (what, (took, outcome)) = (SpanSubject::Step(group, spent), ending());
             exporter.export(&Traced {
                 txn,
                 what,
@@ -108,7 +108,7 @@ pub(crate) fn transaction(txn: TxnId, coordinator: GroupId, outcome: &'static st
     if let Some(exporter) = traces::exporter_of(txn) {
         exporter.export(&Traced {
             txn,
-            what: What::Transaction(coordinator),
+            what: SpanSubject::Transaction(coordinator),
             name: "transaction",
             took,
             outcome,

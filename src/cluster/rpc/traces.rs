@@ -12,7 +12,7 @@ use quorate_base::{GroupId, Spent, TxnId};
 pub struct Traced<'a> {
     /// The id that all nodes know the write or transaction by.
     pub txn: TxnId,
-    pub what: What,
+    pub what: SpanSubject,
     /// The command, or what the step was for.
     pub name: &'a str,
     pub took: Duration,
@@ -21,7 +21,7 @@ pub struct Traced<'a> {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub enum What {
+pub enum SpanSubject {
     /// A client's command, at its gateway. All else that has its id is a part of it.
     Command,
     /// An attempt to commit over several shards, at the gateway.
@@ -68,14 +68,14 @@ pub fn command(name: &[u8], took: Duration, sent: &SentLog) {
         {
             exporter.export(&Traced {
                 txn,
-                what: What::Command,
+                what: SpanSubject::Command,
                 name: &String::from_utf8_lossy(name).to_uppercase(),
                 took,
                 outcome: "",
             });
             for &sent in &all {
                 if let Sent::Waited(wait, took) = sent {
-                    let (what, name, outcome) = (What::Wait, wait.name(), "");
+                    let (what, name, outcome) = (SpanSubject::Wait, wait.name(), "");
                     exporter.export(&Traced {
                         txn,
                         what,

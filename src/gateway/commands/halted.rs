@@ -3,7 +3,7 @@
 use super::nodes::{field, int, word};
 use quorate_base::Reply;
 use quorate_cluster::{Absence, Node, status};
-use quorate_raft::halting::{Obstacle, Ruling};
+use quorate_raft::halting::{HaltReason, Ruling};
 
 /// `QUORATE HALTED`: a map for each halted replica in the cluster.
 pub(crate) fn halted(node: &Node) -> Reply {
@@ -19,8 +19,8 @@ pub(crate) fn halted(node: &Node) -> Reply {
             contents.commands
         };
         let state = match halt.obstacle {
-            Obstacle::Deaths => "crashed",
-            Obstacle::Hold => "held",
+            HaltReason::CrashLoop => "crashed",
+            HaltReason::Hold => "held",
         };
         Some(Reply::Map(vec![
             field("group", word(&absence.group.to_string())),

@@ -8,7 +8,7 @@ use crate::catalogue::errors::text;
 use quorate_base::{NodeId, Reply, Result};
 use quorate_cluster::findings::{NodeVerdict, Verdict};
 use quorate_cluster::{About, Context, Node, NodeRow, PlanRow, Presence, Reason, map, status};
-use quorate_machine::map::{MapChange, Why};
+use quorate_machine::map::{MapChange, MoveReason};
 
 /// The fields of a map.
 pub(super) type Fields = Vec<(Reply, Reply)>;
@@ -241,11 +241,11 @@ fn told(about: &About) -> Fields {
 
 fn plan_fields(row: &PlanRow) -> Fields {
     let why = match row.why {
-        Reason::Replicas(Why::TooFew) => "too few replicas".into(),
-        Reason::Replicas(Why::Leaves) => "the node leaves".into(),
-        Reason::Replicas(Why::Lost) => "the node is lost".into(),
-        Reason::Replicas(Why::Balance) => "balance".into(),
-        Reason::Replicas(Why::Sick) => "the node is sick".into(),
+        Reason::Replicas(MoveReason::TooFew) => "too few replicas".into(),
+        Reason::Replicas(MoveReason::Leaves) => "the node leaves".into(),
+        Reason::Replicas(MoveReason::Lost) => "the node is lost".into(),
+        Reason::Replicas(MoveReason::Balance) => "balance".into(),
+        Reason::Replicas(MoveReason::Sick) => "the node is sick".into(),
         Reason::New => "a new shard".into(),
         Reason::Slots { to, slots: 1 } => format!("1 slot moves to shard-{to}"),
         Reason::Slots { to, slots } => format!("{slots} slots move to shard-{to}"),
@@ -324,7 +324,7 @@ mod tests {
             group: Some(GroupId::Shard(2)),
             to: Some(4),
             from: None,
-            why: Reason::Replicas(Why::TooFew),
+            why: Reason::Replicas(MoveReason::TooFew),
             age: None,
             progress: String::new(),
             waits_for: Some("its turn".into()),

@@ -10,7 +10,8 @@ use crate::shared::Shared;
 use quorate_base::limits::TXN_WAIT_MS_MAX;
 use quorate_base::{GroupId, Millis, NodeId, Reply, TxnId};
 use quorate_cluster::{
-    Asker, Known, Node, OpenTransaction, OpenTransactions, Overview, Question, TransactionRow, status,
+    Asker, Node, OpenTransaction, OpenTransactions, Overview, Question, RequestOutcome, TransactionRow,
+    status,
 };
 use quorate_machine::{Row, SessionOwner};
 
@@ -90,7 +91,7 @@ fn limit(ms: &[u8]) -> Option<Duration> {
     ms.filter(|&ms| ms <= TXN_WAIT_MS_MAX).map(Duration::from_millis)
 }
 
-fn word(known: Known) -> Reply {
+fn word(known: RequestOutcome) -> Reply {
     Reply::bulk(known.name())
 }
 

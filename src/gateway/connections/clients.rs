@@ -43,7 +43,7 @@ pub(crate) struct Client {
     pub(super) since: Instant,
     pub buffers: Buffers,
     pub totals: Totals,
-    pub(super) seen: Mutex<Seen>,
+    pub(super) seen: Mutex<ClientInfo>,
     pub(super) signal: Mutex<Option<Signal>>,
     /// False if `signal` is `None`. Every request reads it, so it needs no lock. Changed only while `signal` is locked.
     pub(super) has_signal: AtomicBool,
@@ -59,7 +59,7 @@ pub(crate) struct Client {
 
 /// The state that `CLIENT LIST` shows, updated by the connection.
 #[derive(Debug, Clone)]
-pub(crate) struct Seen {
+pub(crate) struct ClientInfo {
     pub name: Bytes,
     pub library: (Bytes, Bytes),
     pub protocol: Protocol,
@@ -106,7 +106,7 @@ impl SeenTransaction {
     }
 }
 
-impl Seen {
+impl ClientInfo {
     fn is_subscribed(&self) -> bool {
         self.listens.iter().any(|count| *count > 0)
     }
@@ -130,7 +130,7 @@ impl Seen {
 
 impl Client {
     /// Updates what `CLIENT LIST` shows.
-    pub(crate) fn note(&self, change: impl FnOnce(&mut Seen)) {
+    pub(crate) fn note(&self, change: impl FnOnce(&mut ClientInfo)) {
         change(&mut self.seen.lock());
     }
 
@@ -283,7 +283,7 @@ impl Clients {
             since: now,
             buffers: Buffers::new(now),
             totals: Totals::default(),
-            seen: Mutex::new(Seen {
+            seen: Mutex::new(ClientInfo {
                 name: Bytes::new(),
                 library: (Bytes::new(), Bytes::new()),
                 protocol: Protocol::Resp2,

@@ -9,7 +9,7 @@ use quorate_base::{ErrorKind, Reply};
 use quorate_machine::commands::memcached::Word;
 
 /// An item from a reply.
-pub(crate) struct Found<'a> {
+pub(crate) struct FetchedItem<'a> {
     pub data: &'a Bytes,
     pub flags: i64,
     pub cas: i64,
@@ -19,14 +19,14 @@ pub(crate) struct Found<'a> {
     pub marks: u8,
 }
 
-impl<'a> Found<'a> {
+impl<'a> FetchedItem<'a> {
     /// Reads an item from a reply; `None` if the key doesn't exist.
     ///
     /// # Errors
     /// The line to send if the reply is an error.
-    pub(crate) fn of(reply: &'a Reply) -> Result<Option<Found<'a>>, String> {
+    pub(crate) fn of(reply: &'a Reply) -> Result<Option<FetchedItem<'a>>, String> {
         let whole = |data, flags, cas, ttl, marks| {
-            Ok(Some(Found {
+            Ok(Some(FetchedItem {
                 data,
                 flags,
                 cas,
@@ -111,14 +111,14 @@ pub(crate) const TOUCH: Reads = [Counter::CmdTouch, Counter::TouchHits, Counter:
 /// The item in a reply, which is counted.
 ///
 /// # Errors
-/// Those of [`Found::of`].
+/// Those of [`FetchedItem::of`].
 pub(crate) fn item<'a>(
     stats: &Stats,
     reply: &'a Reply,
     [all, hits, misses]: Reads,
-) -> Result<Option<Found<'a>>, String> {
+) -> Result<Option<FetchedItem<'a>>, String> {
     stats.count(all);
-    let found = Found::of(reply)?;
+    let found = FetchedItem::of(reply)?;
     stats.found(found.is_some(), hits, misses);
     Ok(found)
 }

@@ -24,11 +24,11 @@ pub(crate) struct Alive {
 struct State {
     /// The time of the first look.
     begun: Option<Instant>,
-    others: BTreeMap<NodeId, Seen>,
+    others: BTreeMap<NodeId, PeerLiveness>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct PeerLiveness {
     is_linked: bool,
     /// When the link was made or broke.
     since: Instant,
@@ -43,7 +43,7 @@ impl Alive {
         // A node that starts gets its links one after another.
         let is_early = now - begun < BACK_AFTER;
         for &node in linked {
-            state.others.entry(node).or_insert(Seen {
+            state.others.entry(node).or_insert(PeerLiveness {
                 is_linked: true,
                 since: now,
                 is_alive: is_early,

@@ -55,16 +55,16 @@ pub(crate) fn int(number: u64) -> Reply {
 }
 
 /// What all nodes have told, by what it is about.
-pub(crate) struct Told<'a> {
+pub(crate) struct SlowStepIndex<'a> {
     me: NodeId,
     txns: BTreeMap<TxnId, Vec<&'a (NodeId, SlowStep)>>,
     reads: BTreeMap<GroupId, Vec<&'a (NodeId, SlowStep)>>,
 }
 
-impl<'a> Told<'a> {
+impl<'a> SlowStepIndex<'a> {
     /// `me` is the commands' gateway.
-    pub(crate) fn new(me: NodeId, steps: &'a [(NodeId, SlowStep)]) -> Told<'a> {
-        let mut told = Told {
+    pub(crate) fn new(me: NodeId, steps: &'a [(NodeId, SlowStep)]) -> SlowStepIndex<'a> {
+        let mut told = SlowStepIndex {
             me,
             txns: BTreeMap::new(),
             reads: BTreeMap::new(),
@@ -174,7 +174,7 @@ mod tests {
             step(None, 1, 25_000, 300),
             step(None, 2, 80_000, 120),
         ];
-        let told = Told::new(9, &steps);
+        let told = SlowStepIndex::new(9, &steps);
         let own = TxnId { session: 1, seq: 1 };
         let sent = [
             Sent::Read(GroupId::Shard(1)),

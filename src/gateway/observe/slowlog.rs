@@ -11,7 +11,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::breakdown::{self, Part, Told, int};
+use super::breakdown::{self, Part, SlowStepIndex, int};
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::{facts, help, table};
 use quorate_base::bounds::SLOWLOG_LEN_MAX;
@@ -241,7 +241,7 @@ impl Slowlog {
 
     /// Stores what the nodes have told about the entries up to `newest`, and logs it. `me` is this node.
     pub(crate) fn explain(&self, me: NodeId, newest: u64, steps: &[(NodeId, SlowStep)]) {
-        let told = Told::new(me, steps);
+        let told = SlowStepIndex::new(me, steps);
         let mut inner = self.inner.lock();
         let asked = inner.entries.iter_mut().skip_while(|entry| entry.id > newest);
         let open = asked.take_while(|entry| entry.parts.is_none());

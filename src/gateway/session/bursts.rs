@@ -7,8 +7,8 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::blocking::Blocking;
-use super::joining::Joining;
 use super::numbered::{self, WORDS};
+use super::pipelined_transactions::Joining;
 use super::requests::{SELECT, Session};
 use super::socket::Stop;
 use crate::burst::{self, Burst, Item, is_failure};

@@ -22,7 +22,7 @@ use crate::connections::tracking_options::ToRemember;
 use quorate_base::database::shown;
 use quorate_base::limits::TXN_MEMORY_BYTES_MAX;
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
-use quorate_cluster::{Failure, Known};
+use quorate_cluster::{Failure, RequestOutcome};
 use quorate_config::Setting;
 use quorate_machine::ChannelMessage;
 use quorate_machine::commands::{self, Spec};
@@ -242,9 +242,9 @@ impl Session {
     /// The reply to a `COMMIT` that another node may have got under this number. `None` if that one has no effect, now or later.
     async fn earlier_commit(&mut self, id: RequestId) -> Option<Reply> {
         let why = match self.node.lookup().status_of(id).await {
-            Ok(Known::Committed) => return Some(Reply::ok()),
-            Ok(Known::Aborted) => return None,
-            Ok(Known::UnknownYet) => "an earlier copy of the COMMIT is undecided".into(),
+            Ok(RequestOutcome::Committed) => return Some(Reply::ok()),
+            Ok(RequestOutcome::Aborted) => return None,
+            Ok(RequestOutcome::UnknownYet) => "an earlier copy of the COMMIT is undecided".into(),
             Err(error) => error.to_string(),
         };
         Some(self.order.reply_to(&Error::Unknown { id, why }, None))

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  socket ─▶ bursts ─┬▶ data commands: a burst
-//!                    ├▶ joining: MULTI … EXEC and PUBLISH in a pipeline, into that burst
+//!                    ├▶ pipelined_transactions: MULTI … EXEC and PUBLISH in a pipeline, into that burst
 //!                    └▶ requests ─┬▶ MULTI: multi ─▶ exec
 //!                                 ├▶ BEGIN: interactive
 //!                                 └▶ the gateway's own commands: handlers
@@ -28,15 +28,15 @@ mod exec;
 mod handlers;
 mod input;
 mod interactive;
-mod joining;
 mod leases;
-mod lending;
+mod loans;
 mod login;
 mod multi;
 mod numbered;
 mod own_commands;
 mod paused;
 mod pinning;
+mod pipelined_transactions;
 mod quorate;
 mod read_ahead;
 mod refused_state;

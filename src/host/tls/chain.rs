@@ -28,7 +28,7 @@ impl std::fmt::Display for Issuer {
 }
 
 /// A certificate with its file.
-type Found<'a> = (X509Certificate<'a>, &'a Path);
+type CertificateInFile<'a> = (X509Certificate<'a>, &'a Path);
 
 /// The authority that expires first, if that is before the node's own certificate does. `files` are names and contents of PEM files, which
 /// begin with the node's own certificate. Certificates that have no part in its chain don't count.
@@ -45,7 +45,7 @@ pub(super) fn expiring_issuer(files: &[(&Path, &[u8])]) -> Option<Issuer> {
     let parsed = encoded
         .iter()
         .filter_map(|(der, file)| Some((parse_x509_certificate(der).ok()?.1, *file)));
-    let all: Vec<Found<'_>> = parsed.collect();
+    let all: Vec<CertificateInFile<'_>> = parsed.collect();
     let (own, others) = all.split_first()?;
     let (first, file) = first_to_expire(own, &others.iter().collect::<Vec<_>>());
     let Certificate {
@@ -59,12 +59,15 @@ pub(super) fn expiring_issuer(files: &[(&Path, &[u8])]) -> Option<Issuer> {
 }
 
 /// Of several chains, as with an authority that was renewed or cross-signed, the one that lasts longest counts.
-fn first_to_expire<'a, 'b>(lowest: &'a Found<'b>, others: &[&'a Found<'b>]) -> &'a Found<'b> {
+fn first_to_expire<'a, 'b>(
+    lowest: &'a CertificateInFile<'b>,
+    others: &[&'a CertificateInFile<'b>],
+) -> &'a CertificateInFile<'b> {
     if has_issued(&lowest.0, &lowest.0) {
         return lowest;
     }
-    let end = |found: &&Found<'_>| found.0.validity().not_after;
-    let (issuers, rest): (Vec<&Found<'_>>, Vec<_>) =
+    let end = |found: &&CertificateInFile<'_>| found.0.validity().not_after;
+    let (issuers, rest): (Vec<&CertificateInFile<'_>>, Vec<_>) =
         others.iter().partition(|one| has_issued(&one.0, &lowest.0));
     let chains = issuers.into_iter().map(|issuer| first_to_expire(issuer, &rest));
     let above = chains.max_by_key(end);

@@ -20,7 +20,7 @@ use crate::base::Millis;
 use crate::client::Frame;
 use crate::machine::rdb::{may_be_native, may_be_queue};
 pub(crate) use counts::Counts;
-use values::{Answer, Held, ROUNDED_MS, are_same, becomes, may_drift};
+use values::{Answer, ComparableValue, ROUNDED_MS, are_same, becomes, may_drift};
 
 /// Keys in a sample, more or less.
 pub(crate) const SAMPLE: u64 = 10_000;
@@ -296,7 +296,7 @@ async fn compare(entries: &[Entry], sample: &mut Sample, job: &Job<'_>) -> Resul
         let imported = (entry.payload.clone().unwrap_or_default(), entry.expires);
         sample.compared += 1;
         let has_gone_on = || here.1 == imported.1 && becomes(&imported.0, &here.0);
-        if Held::new(&here, now) != Held::new(&imported, now) && !has_gone_on() {
+        if ComparableValue::new(&here, now) != ComparableValue::new(&imported, now) && !has_gone_on() {
             sample.differ.push(Difference {
                 name: (entry.database, entry.key.clone()),
                 may_drift: false,

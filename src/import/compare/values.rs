@@ -17,26 +17,26 @@ pub(crate) type Answer = (Bytes, Millis);
 
 /// What a key holds, and when it expires; 0: never.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Held {
+pub(crate) struct ComparableValue {
     items: Vec<Vec<u8>>,
     expires: Millis,
 }
 
-impl Held {
+impl ComparableValue {
     /// Leaves out fields of hashes that expire about `now`: one side may have removed them already. Both sides need the same `now`.
-    pub(crate) fn new((payload, expires): &Answer, now: Millis) -> Held {
+    pub(crate) fn new((payload, expires): &Answer, now: Millis) -> ComparableValue {
         let items = match &payload[..] {
             [] => Vec::new(),
             payload => items(payload, now + ROUNDED_MS),
         };
-        Held {
+        ComparableValue {
             items,
             expires: *expires,
         }
     }
 
     /// Whether both hold the same, apart from rounded times.
-    fn is_same(&self, other: &Held) -> bool {
+    fn is_same(&self, other: &ComparableValue) -> bool {
         self.items == other.items
             && (self.expires == 0) == (other.expires == 0)
             && self.expires.abs_diff(other.expires) <= ROUNDED_MS
@@ -47,7 +47,7 @@ impl Held {
 pub(crate) fn are_same(one: &Answer, other: &Answer, now: Millis) -> bool {
     let is_gone =
         |(payload, expires): &Answer| payload.is_empty() || (1..=now + ROUNDED_MS).contains(expires);
-    let (held, other_held) = (Held::new(one, now), Held::new(other, now));
+    let (held, other_held) = (ComparableValue::new(one, now), ComparableValue::new(other, now));
     held.is_same(&other_held)
         || one.1 == other.1 && (becomes(&one.0, &other.0) || becomes(&other.0, &one.0))
         || (is_gone(one) || held.items.is_empty()) && (is_gone(other) || other_held.items.is_empty())

@@ -170,7 +170,7 @@ pub struct Waits {
 }
 
 /// Determines what a command would wait for, from its arguments. `None` if it doesn't block with these, or they are wrong.
-pub(crate) type Waiting = fn(&[Bytes]) -> Option<Waits>;
+pub(crate) type WaitsFromArguments = fn(&[Bytes]) -> Option<Waits>;
 
 impl Command {
     /// What the command waits for if it finds nothing; `None` if it doesn't block.

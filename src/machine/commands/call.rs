@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::args::Args;
 use super::blocking::Waits;
-use super::copies::Arguments;
+use super::copy_buffer::Arguments;
 use super::table::spec::{Access, Across, Form, Join, Role, Spec};
 use super::transfer::Transfer;
 use super::{Command, Done, table};

@@ -8,7 +8,7 @@
 //!             └─ only the gateway knows the loan ── the client is gone ─▶ Undo, or Restore
 //! ```
 //!
-//! `gateway/session/lending.rs` says which loans are recorded. Ledgers (`loans/ledger.rs`) are replicated because a loan must outlive its
+//! `gateway/session/loans.rs` says which loans are recorded. Ledgers (`loans/ledger.rs`) are replicated because a loan must outlive its
 //! gateway.
 
 mod ledger;

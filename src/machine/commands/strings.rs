@@ -13,7 +13,7 @@ pub(crate) mod increx;
 pub(crate) mod lcs;
 pub(crate) mod lock;
 pub(crate) mod msetex;
-mod told;
+mod write_events;
 
 use std::mem::discriminant;
 

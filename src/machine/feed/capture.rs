@@ -10,7 +10,7 @@ use super::describe::Compared;
 use super::{Cause, Change, Feed, RankedChanges};
 use crate::changes::State;
 use crate::keyspace::{Keyspace, Object, Stored};
-use crate::{Arrangement, Command, Held, Libraries, Rules};
+use crate::{Arrangement, Command, KeyContent, Libraries, Rules};
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::{AttemptId, Millis};
 
@@ -19,7 +19,7 @@ use quorate_base::{AttemptId, Millis};
 pub(crate) struct Open {
     /// Replicated time.
     pub(crate) time: Millis,
-    before: BTreeMap<Bytes, Held>,
+    before: BTreeMap<Bytes, KeyContent>,
     /// The changes up to the last one of whole databases.
     changes: Vec<Change>,
     /// See `messages.rs`.

@@ -13,7 +13,7 @@ use super::{Cause, Change};
 use crate::changes::{State, between, beyond_redis, removal_near_end};
 use crate::keyspace::Keyspace;
 use crate::values::ValueRef;
-use crate::{Held, Rules};
+use crate::{KeyContent, Rules};
 use quorate_base::database::{name_of, split};
 use quorate_base::{Millis, Mutant, mutant};
 
@@ -30,7 +30,12 @@ pub(super) struct Compared<'a> {
 }
 
 impl<'a> Compared<'a> {
-    pub(super) fn new(key: &'a Bytes, before: &'a Held, after: State<'a>, is_written: bool) -> Compared<'a> {
+    pub(super) fn new(
+        key: &'a Bytes,
+        before: &'a KeyContent,
+        after: State<'a>,
+        is_written: bool,
+    ) -> Compared<'a> {
         let before = before.as_ref().map(|(value, expires)| (value.view(), *expires));
         Compared {
             key,

@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 pub use self::change::{Cause, Change};
 pub use self::filter::{Filter, Options};
 pub use self::pieces::Piece;
-pub use self::queue::{FeedStep, Page, Queues, Record, What};
+pub use self::queue::{FeedStep, Page, Queues, Record, RecordBody};
 pub use self::segments::RankedChanges;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Id};

@@ -20,11 +20,11 @@ pub struct Record {
     /// The records with smaller numbers were committed here before this transaction took its locks, so they must come first. Among them
     /// are all that share a key with it.
     pub follows: u64,
-    pub what: What,
+    pub what: RecordBody,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum What {
+pub enum RecordBody {
     /// A transaction on this shard alone.
     Whole(Vec<Change>),
     /// This shard's part of a transaction over shards. It may have no changes, since its reads order it too.
@@ -44,13 +44,13 @@ pub enum What {
     Piece(Piece),
 }
 
-impl What {
+impl RecordBody {
     /// The changes of a commit.
     pub fn changes_mut(&mut self) -> Option<&mut Vec<Change>> {
         match self {
-            What::Whole(changes) | What::Part(_, changes) => Some(changes),
-            What::Parts(_, ranked) => Some(&mut ranked.changes),
-            What::Cut { .. } | What::After { .. } | What::Piece(_) => None,
+            RecordBody::Whole(changes) | RecordBody::Part(_, changes) => Some(changes),
+            RecordBody::Parts(_, ranked) => Some(&mut ranked.changes),
+            RecordBody::Cut { .. } | RecordBody::After { .. } | RecordBody::Piece(_) => None,
         }
     }
 }
@@ -59,10 +59,10 @@ impl Record {
     #[must_use]
     pub fn changes(&self) -> &[Change] {
         match &self.what {
-            What::Whole(changes) | What::Part(_, changes) => changes,
-            What::Parts(_, ranked) => &ranked.changes,
-            What::Piece(piece) => &piece.changes,
-            What::Cut { .. } | What::After { .. } => &[],
+            RecordBody::Whole(changes) | RecordBody::Part(_, changes) => changes,
+            RecordBody::Parts(_, ranked) => &ranked.changes,
+            RecordBody::Piece(piece) => &piece.changes,
+            RecordBody::Cut { .. } | RecordBody::After { .. } => &[],
         }
     }
 
@@ -82,7 +82,7 @@ pub enum FeedStep {
     Stop(u64),
     /// The records below this number are merged.
     Trim { feed: u64, below: u64 },
-    /// Add [`What::Cut`] to all queues, if all slots are still closed under this id.
+    /// Add [`RecordBody::Cut`] to all queues, if all slots are still closed under this id.
     Cut { id: u64, shards: u16 },
     /// Before the sealed slots of move `id` are adopted: the feeds of the shard that gives them, each with its number of records there.
     Inherit {
@@ -134,20 +134,20 @@ impl Queue {
     }
 
     /// Adds the record of a commit, in pieces if it is large.
-    fn push_commit(&mut self, time: Millis, follows: u64, mut what: What, rules: Rules) {
+    fn push_commit(&mut self, time: Millis, follows: u64, mut what: RecordBody, rules: Rules) {
         if rules >= Rules::LEAN_FEEDS
             && let Some(changes) = what.changes_mut()
             && changes.iter().map(Change::weight).sum::<usize>() > FEED_PAGE_BYTES
         {
             for piece in Piece::all_of(std::mem::take(changes)) {
-                self.push(time, follows, What::Piece(piece));
+                self.push(time, follows, RecordBody::Piece(piece));
             }
         }
         self.push(time, follows, what);
     }
 
     /// Adds a record. A queue that is too large loses all of them, which ends its feed, so that writers can go on.
-    fn push(&mut self, time: Millis, follows: u64, what: What) {
+    fn push(&mut self, time: Millis, follows: u64, what: RecordBody) {
         let record = Record { time, follows, what };
         self.head.end += 1;
         self.bytes += record.weight();
@@ -221,7 +221,7 @@ impl Queues {
             FeedStep::Cut { id, shards } => {
                 for queue in self.0.values_mut() {
                     if queue.head.last_cut.replace(id) != Some(id) {
-                        queue.push(time, queue.head.end, What::Cut { id, shards });
+                        queue.push(time, queue.head.end, RecordBody::Cut { id, shards });
                     }
                 }
             }
@@ -234,7 +234,7 @@ impl Queues {
                         *below
                     };
                     if let Some(queue) = self.0.get_mut(&filter.id) {
-                        queue.push(time, queue.head.end, What::After { shard: from, below });
+                        queue.push(time, queue.head.end, RecordBody::After { shard: from, below });
                     }
                 }
             }
@@ -320,15 +320,15 @@ impl Queues {
                     let time = if publishes { prepared_at } else { time };
                     let what = match staged {
                         Some(messages) if messages.are_only_messages() && !changes.is_empty() => {
-                            What::Part(attempt, [&changes[..], &messages.changes].concat())
+                            RecordBody::Part(attempt, [&changes[..], &messages.changes].concat())
                         }
-                        Some(ranked) => What::Parts(attempt, Arc::unwrap_or_clone(ranked)),
-                        None => What::Part(attempt, changes),
+                        Some(ranked) => RecordBody::Parts(attempt, Arc::unwrap_or_clone(ranked)),
+                        None => RecordBody::Part(attempt, changes),
                     };
                     queue.push_commit(time, follows, what, rules);
                 }
                 None if changes.is_empty() => {}
-                None => queue.push_commit(time, queue.head.end, What::Whole(changes), rules),
+                None => queue.push_commit(time, queue.head.end, RecordBody::Whole(changes), rules),
             }
         }
     }

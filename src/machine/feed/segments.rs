@@ -11,7 +11,7 @@ use super::describe::Compared;
 use super::{Change, Feed, Filter};
 use crate::changes::State;
 use crate::overlay::Overlay;
-use crate::{Command, Held, Rank, Touches};
+use crate::{Command, KeyContent, Rank, Touches};
 
 /// The changes of several transactions, in the order of their ranks.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,7 +22,7 @@ pub struct RankedChanges {
 }
 
 /// The keys that a segment may write and a feed wants, with their states before it.
-pub(crate) struct Before(SmallVec<(Bytes, Held), 2>);
+pub(crate) struct Before(SmallVec<(Bytes, KeyContent), 2>);
 
 /// A key as feeds see it, even if it has expired.
 fn state<'a>(view: &'a Overlay<'_>, key: &[u8]) -> State<'a> {

@@ -9,7 +9,7 @@ use crate::feed::Page;
 use crate::map::ClusterMap;
 use crate::settings::StoredSettings;
 use crate::users::Users;
-use crate::{Command, Condition, Decision, Fate, Held, Libraries, Read, Seen, SessionReport, Terms};
+use crate::{Command, Condition, Decision, Fate, KeyContent, Libraries, Read, Seen, SessionReport, Terms};
 use quorate_base::{AttemptId, Reply, RequestId, encoded_as};
 
 #[derive(Serialize, Deserialize)]
@@ -59,7 +59,7 @@ enum SeenFormat {
     Staged(Vec<AttemptId>),
     Nothing,
     Values {
-        held: Vec<Held>,
+        held: Vec<KeyContent>,
         touched: Terms,
     },
     TooMuch(u64),

@@ -275,7 +275,7 @@ impl ClusterMap {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::map::Why;
+    use crate::map::MoveReason;
 
     fn map() -> ClusterMap {
         let group = GroupId::Shard(0);
@@ -305,7 +305,7 @@ mod tests {
         let step = Move {
             to: Some(4),
             from: Some(3),
-            why: Why::Leaves,
+            why: MoveReason::Leaves,
             since: 7,
         };
         assert_eq!(map.change(MapChange::Leaves(3, true)), Ok(()));
@@ -356,7 +356,7 @@ mod tests {
         let step = Move {
             to: Some(1),
             from: Some(4),
-            why: Why::Leaves,
+            why: MoveReason::Leaves,
             since: 7,
         };
         assert_eq!(

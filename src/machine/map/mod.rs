@@ -40,7 +40,7 @@ pub struct Member {
 
 /// Why a replica is moved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Why {
+pub enum MoveReason {
     /// The group has fewer replicas than it should.
     TooFew,
     /// The node leaves the cluster.
@@ -58,7 +58,7 @@ pub enum Why {
 pub struct Move {
     pub to: Option<NodeId>,
     pub from: Option<NodeId>,
-    pub why: Why,
+    pub why: MoveReason,
     /// Replicated time when it began.
     pub since: Millis,
 }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::finished::Finished;
 use super::parked::ParkedTable;
 use super::removals::Removals;
-use super::second_phase::Kept;
+use super::second_phase::KeptVote;
 use super::{Answered, Intent};
 use crate::locks::Locks;
 use crate::sessions::Sessions;
@@ -21,7 +21,7 @@ pub struct Head {
     /// Attempts that were committed or refused. Kept until their deadline, because late messages may refer to them.
     pub(crate) finished: Finished,
     /// The votes of committed attempts that may still be staged in the coordinator's log.
-    pub(crate) kept: BTreeMap<AttemptId, Kept>,
+    pub(crate) kept: BTreeMap<AttemptId, KeptVote>,
     pub(crate) parked: ParkedTable,
     pub(crate) sessions: Sessions<Answered>,
     pub(crate) time: Millis,

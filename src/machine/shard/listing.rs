@@ -212,7 +212,7 @@ impl Shard {
     #[must_use]
     pub fn listed(&self, group: GroupId, only: Option<TxnId>) -> Listing {
         #[derive(Clone, Copy)]
-        enum Found<'a> {
+        enum ShardTxn<'a> {
             Prepared(AttemptId, &'a Intent),
             Parked(TxnId, &'a Parked),
             Over(AttemptId, bool),
@@ -225,7 +225,7 @@ impl Shard {
             .prepared
             .iter()
             .filter(|(attempt, _)| wanted(attempt.txn));
-        found.extend(prepared.map(|(&attempt, intent)| (intent.age.0, Found::Prepared(attempt, intent))));
+        found.extend(prepared.map(|(&attempt, intent)| (intent.age.0, ShardTxn::Prepared(attempt, intent))));
         for parked in self.head.parked.iter() {
             let (txn, started) = match &parked.request.body {
                 Body::Prepare(prepare) => (Some(prepare.attempt.txn), prepare.age.0),
@@ -233,7 +233,7 @@ impl Shard {
                 _ => (parked.request.id, Millis::MAX),
             };
             if let Some(txn) = txn.filter(|&txn| wanted(txn)) {
-                found.push((started, Found::Parked(txn, parked)));
+                found.push((started, ShardTxn::Parked(txn, parked)));
             }
         }
         if let Some(txn) = only {
@@ -242,17 +242,17 @@ impl Shard {
                 .finished
                 .iter()
                 .filter(|(attempt, _)| attempt.txn == txn);
-            found.extend(over.map(|(attempt, committed)| (0, Found::Over(attempt, committed))));
+            found.extend(over.map(|(attempt, committed)| (0, ShardTxn::Over(attempt, committed))));
             match self.fate(txn) {
-                Fate::Executed => found.push((0, Found::Known(txn, State::Executed))),
-                Fate::Refused => found.push((0, Found::Known(txn, State::Refused))),
+                Fate::Executed => found.push((0, ShardTxn::Known(txn, State::Executed))),
+                Fate::Refused => found.push((0, ShardTxn::Known(txn, State::Refused))),
                 Fate::Unknown | Fate::Waits => {}
             }
         }
         let row = |found| match found {
-            Found::Prepared(attempt, intent) => prepared_row(attempt, intent),
-            Found::Parked(txn, parked) => self.parked_row(txn, parked),
-            Found::Over(attempt, committed) => Row {
+            ShardTxn::Prepared(attempt, intent) => prepared_row(attempt, intent),
+            ShardTxn::Parked(txn, parked) => self.parked_row(txn, parked),
+            ShardTxn::Over(attempt, committed) => Row {
                 attempt: Some(attempt),
                 ..Row::new(
                     attempt.txn,
@@ -263,7 +263,7 @@ impl Shard {
                     },
                 )
             },
-            Found::Known(txn, state) => Row::new(txn, state),
+            ShardTxn::Known(txn, state) => Row::new(txn, state),
         };
         Listing::oldest(found, |found| Row {
             participants: vec![group],

@@ -26,13 +26,13 @@ pub(crate) enum Answered {
 /// A response, and the slot of its request. Encoded as the response alone.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Recorded {
-    held: Held,
+    held: ResponseStorage,
     /// See [`Record::slot`].
     slot: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq)]
-enum Held {
+enum ResponseStorage {
     Own(Response),
     /// A large one, which copies of the state share. With its weight, which takes long to find out.
     Shared(Arc<Response>, usize),
@@ -41,8 +41,8 @@ enum Held {
 impl From<Response> for Recorded {
     fn from(response: Response) -> Recorded {
         let held = match response.replies_weight() {
-            weight @ SHARED_BYTES_MIN.. => Held::Shared(Arc::new(response), weight),
-            _ => Held::Own(response),
+            weight @ SHARED_BYTES_MIN.. => ResponseStorage::Shared(Arc::new(response), weight),
+            _ => ResponseStorage::Own(response),
         };
         Recorded { held, slot: None }
     }
@@ -52,8 +52,8 @@ impl Record for Answered {
     fn weight(&self) -> usize {
         let Answered::Done(recorded) = self else { return 0 };
         match &recorded.held {
-            Held::Own(response) => response.replies_weight(),
-            Held::Shared(_, weight) => *weight,
+            ResponseStorage::Own(response) => response.replies_weight(),
+            ResponseStorage::Shared(_, weight) => *weight,
         }
     }
 
@@ -77,8 +77,8 @@ impl Deref for Recorded {
 
     fn deref(&self) -> &Response {
         match &self.held {
-            Held::Own(response) => response,
-            Held::Shared(response, _) => response,
+            ResponseStorage::Own(response) => response,
+            ResponseStorage::Shared(response, _) => response,
         }
     }
 }
@@ -168,7 +168,7 @@ impl Shard {
             slot,
             ..Recorded::from(response)
         };
-        if let Held::Shared(response, _) = &recorded.held {
+        if let ResponseStorage::Shared(response, _) = &recorded.held {
             self.large_replies.push(Arc::clone(response));
         }
         self.head.sessions.record(id, Answered::Done(recorded));

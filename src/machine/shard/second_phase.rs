@@ -11,7 +11,7 @@ use quorate_base::{AttemptId, GroupId, Millis, Mutant, Reply, mutant};
 
 /// The vote of a committed attempt. It is kept until the coordinator's log has the decision, because an inquiry may ask for it again.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct KeptVote {
     pub(crate) coordinator: GroupId,
     pub(crate) replies: Vec<Reply>,
 }
@@ -93,7 +93,7 @@ impl Shard {
     fn commit(&mut self, attempt: AttemptId, intent: Intent, applying: &mut Applying) {
         let version = self.version_for(&intent, applying);
         self.write_for((attempt, intent.since), intent.writes, version, applying);
-        let kept = Kept {
+        let kept = KeptVote {
             coordinator: intent.coordinator,
             replies: intent.replies,
         };
@@ -128,7 +128,7 @@ impl Shard {
         self.keyspace.end_transaction(Some(prepared), None);
     }
 
-    fn keep_vote(&mut self, attempt: AttemptId, kept: Kept) {
+    fn keep_vote(&mut self, attempt: AttemptId, kept: KeptVote) {
         if mutant::is(Mutant::VoteForgottenAtCommit) {
             return;
         }

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use super::{Applying, Intent, Shard};
 use crate::digest::share_of;
 use crate::keyspace::Value;
-use crate::{Command, Held, Rules, Writes};
+use crate::{Command, KeyContent, Rules, Writes};
 use quorate_base::database::{LEDGERS, split};
 use quorate_base::{Millis, Mutant, Reply, mutant};
 
@@ -29,7 +29,7 @@ pub struct Stamp {
 
 impl Stamp {
     fn of(writes: &Writes, version: u64) -> Stamp {
-        let hash = |(key, held): (&Bytes, &Held)| Some(hash_of(key, held.as_ref()?, version));
+        let hash = |(key, held): (&Bytes, &KeyContent)| Some(hash_of(key, held.as_ref()?, version));
         let mut hashes: Vec<u64> = writes.keys.iter().filter_map(hash).collect();
         hashes.sort_unstable();
         Stamp { version, hashes }

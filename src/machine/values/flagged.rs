@@ -16,7 +16,7 @@ pub struct Flagged {
     pub won: bool,
     /// The CAS number of this value, if a client was given one within the log entry that stored it; else 0. See
     /// `commands::memcached::cas`.
-    pub told: u64,
+    pub issued_cas: u64,
 }
 
 impl Flagged {
@@ -31,7 +31,7 @@ impl Flagged {
         // plain string, so that the digest also reveals replicas that differ only in that.
         let marks = u64::from(self.flags) << 2 | u64::from(self.stale) << 1 | u64::from(self.won);
         let beside =
-            marks.wrapping_mul(0xff51_afd7_ed55_8ccd) ^ self.told.wrapping_mul(0xc4ce_b9fe_1a85_ec53);
+            marks.wrapping_mul(0xff51_afd7_ed55_8ccd) ^ self.issued_cas.wrapping_mul(0xc4ce_b9fe_1a85_ec53);
         (data ^ beside).rotate_left(1)
     }
 }

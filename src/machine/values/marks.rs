@@ -36,7 +36,7 @@ impl Marks {
                 flags: u32::try_from(bits >> 2).ok()?,
                 stale: bits & 2 != 0,
                 won: bits & 1 != 0,
-                told: 0,
+                issued_cas: 0,
             })),
             _ => return None,
         })

@@ -47,9 +47,9 @@ impl Common {
 
 /// Why a replica can't get past an entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Obstacle {
+pub enum HaltReason {
     /// The node has died on it repeatedly.
-    Deaths,
+    CrashLoop,
     /// The nodes have not yet decided whether they skip it.
     Hold,
 }
@@ -209,14 +209,14 @@ impl Gate {
 
     /// The entry ahead of the replica that it must not begin.
     #[must_use]
-    pub fn obstacle(&self) -> Option<(EntryId, Obstacle)> {
+    pub fn obstacle(&self) -> Option<(EntryId, HaltReason)> {
         let state = self.state.lock();
         if let Some(entry) = state.held().find(|entry| entry.index > state.position) {
-            return Some((entry, Obstacle::Hold));
+            return Some((entry, HaltReason::Hold));
         }
         let (entry, deaths) = state.note.deaths?;
         let halts = deaths >= DEATHS_MAX && state.promise(entry).stance != Stance::Skipped;
-        halts.then_some((entry, Obstacle::Deaths))
+        halts.then_some((entry, HaltReason::CrashLoop))
     }
 
     /// The entry with this index that is an obstacle here, or that the node has skipped.
@@ -431,7 +431,7 @@ mod tests {
         }
         assert_eq!(
             restart().map(|gate| gate.obstacle()),
-            [Some((ENTRY, Obstacle::Deaths)), None]
+            [Some((ENTRY, HaltReason::CrashLoop)), None]
         );
     }
 
@@ -453,7 +453,7 @@ mod tests {
             std::mem::forget(gate.enter(ENTRY).await);
             assert_eq!(gate.state.lock().saved.applying.unwrap().index, noted);
         }
-        assert_eq!(restart().obstacle(), Some((ENTRY, Obstacle::Deaths)));
+        assert_eq!(restart().obstacle(), Some((ENTRY, HaltReason::CrashLoop)));
     }
 
     #[tokio::test]
@@ -468,7 +468,7 @@ mod tests {
         );
         let gates = Gates::open(&store).unwrap();
         let gate = gates.of(GROUPS[0]);
-        assert_eq!(gate.obstacle(), Some((ENTRY, Obstacle::Hold)));
+        assert_eq!(gate.obstacle(), Some((ENTRY, HaltReason::Hold)));
         let mut entering = Box::pin(gate.enter(ENTRY));
         assert!((&mut entering).now_or_never().is_none());
         assert!(gate.decided(0..8).now_or_never().is_none());

@@ -23,7 +23,7 @@ use parking_lot::Mutex;
 
 pub use agreement::{Progress, Promise, Ruling, Stance, Standing, Step, rule};
 pub use contents::{Contents, contents};
-pub use gate::{Gate, Obstacle};
+pub use gate::{Gate, HaltReason};
 pub use quorate_storage::EntryId;
 pub(crate) use substitute::substitute;
 

@@ -31,7 +31,7 @@ const KEPT: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Holding {
-    known: Mutex<Known>,
+    known: Mutex<LeaseState>,
     /// Whether there was a read since the last renewal.
     is_used: AtomicBool,
     wanted: Notify,
@@ -39,7 +39,7 @@ pub(crate) struct Holding {
 }
 
 #[derive(Default)]
-struct Known {
+struct LeaseState {
     lease: Option<Lease>,
     received: Received,
     /// When a lease was last asked for.
@@ -59,7 +59,7 @@ struct Lease {
     leader_time: Option<Millis>,
 }
 
-impl Known {
+impl LeaseState {
     /// The lease and its age, unless it has ended.
     fn valid_lease(&self, shared: &Shared, options: &LeaseOptions) -> Option<(&Lease, Duration)> {
         let lease = self.lease.as_ref()?;

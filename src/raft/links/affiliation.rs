@@ -16,9 +16,9 @@ use std::io;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::copies::Process;
 use super::greeting;
 use super::link::Links;
+use super::process_ids::Process;
 use super::wire::Hello;
 use quorate_base::{Mutant, NodeId, mutant};
 use quorate_host::Stream;

@@ -28,12 +28,12 @@ use tokio::sync::watch;
 pub use self::calls::AnswerParts;
 use self::connection::Conn;
 pub use self::connection::Responder;
-use super::copies::{Copies, Process};
 use super::detours::Detours;
 use super::dial::Trouble;
 use super::greeting::{self, Greeting, greet};
 use super::newcomers::{self, Admit};
 use super::peers::Peers;
+use super::process_ids::{Copies, Process};
 use super::volumes::Volumes;
 use super::wire::{Call, Hello, Offer, Pool, Return, newest_wire_version, versions};
 use quorate_base::NodeId;
@@ -137,13 +137,13 @@ pub(super) struct Link {
 }
 
 /// Removes a link when it is no longer served: it has broken, or is dialled on another path.
-struct Ending<'a> {
+struct LinkGuard<'a> {
     links: &'a Links,
     peer: NodeId,
     number: u64,
 }
 
-impl Drop for Ending<'_> {
+impl Drop for LinkGuard<'_> {
     fn drop(&mut self) {
         self.links.leave(self.peer, self.number);
         self.links.inner.lost.send_modify(|lost| {
@@ -365,7 +365,7 @@ impl Links {
                 quorate_host::spawn(self.clone().keep_further(peer, number, index, address));
             }
         }
-        let _ending = Ending {
+        let _ending = LinkGuard {
             links: self,
             peer,
             number,

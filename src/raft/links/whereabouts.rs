@@ -10,7 +10,7 @@ use futures::future::BoxFuture;
 /// How long an attempt to connect waits for a look-up. Without an answer from its server, one takes much longer.
 const LOOK_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-type Found = io::Result<Vec<SocketAddr>>;
+type ResolvedAddresses = io::Result<Vec<SocketAddr>>;
 
 /// The address of a peer.
 pub(super) struct Whereabouts {
@@ -19,8 +19,8 @@ pub(super) struct Whereabouts {
     /// IP addresses from the last look-up that found any.
     known: Vec<SocketAddr>,
     /// The look-up under way. There is only one at a time, however long it takes.
-    looking: Option<BoxFuture<'static, Found>>,
-    look_up: fn(String) -> BoxFuture<'static, Found>,
+    looking: Option<BoxFuture<'static, ResolvedAddresses>>,
+    look_up: fn(String) -> BoxFuture<'static, ResolvedAddresses>,
 }
 
 impl Whereabouts {
@@ -71,7 +71,7 @@ mod tests {
 
     thread_local! {
         /// The results of the next look-ups, the last one first. Without any, a look-up never ends.
-        static NEXT: RefCell<Vec<Found>> = const { RefCell::new(Vec::new()) };
+        static NEXT: RefCell<Vec<ResolvedAddresses>> = const { RefCell::new(Vec::new()) };
     }
 
     fn ip(last: u8) -> SocketAddr {

@@ -126,7 +126,7 @@ fn lacks(log: &GroupLog, matched: Option<u64>, snapshot: u64) -> (u64, u64) {
 }
 
 /// What the leader knows of its group.
-struct Known {
+struct LeaderView {
     members: Members,
     /// The log id of the entry with these members.
     id: Option<LogId>,
@@ -135,7 +135,7 @@ struct Known {
     matched: BTreeMap<NodeId, Option<LogId>>,
 }
 
-impl Known {
+impl LeaderView {
     fn matched(&self, node: NodeId) -> Option<u64> {
         self.matched.get(&node).copied().flatten().map(|id| id.index)
     }
@@ -215,7 +215,7 @@ impl Group {
         })
     }
 
-    fn known_members(&self) -> Result<Known, GroupError> {
+    fn known_members(&self) -> Result<LeaderView, GroupError> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         if metrics.state != ServerState::Leader {
@@ -225,7 +225,7 @@ impl Group {
             return Err(GroupError::NotLeader(other));
         }
         let id = *metrics.membership_config.log_id();
-        Ok(Known {
+        Ok(LeaderView {
             members: Members::from(metrics.membership_config.membership()),
             id,
             is_committed: *metrics.committed_membership_config.log_id() == id,

@@ -21,17 +21,17 @@ use quorate_base::{Mutant, mutant};
 
 /// The members of a group, as far as this replica's log tells.
 #[derive(Debug, Default)]
-pub(crate) struct KnownMembers(Mutex<Known>);
+pub(crate) struct KnownMembers(Mutex<MembershipLog>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct MembershipLog {
     /// The members by the last two entries that change them, with the indexes of these entries. Earlier ones are never needed again: a
     /// change is logged only when the one before is committed, and committed entries aren't truncated.
     logged: Vec<(u64, Arc<Members>)>,
     now: Arc<Members>,
 }
 
-impl Known {
+impl MembershipLog {
     /// To be called after each change of `logged`.
     fn refresh(&mut self) {
         let last = self.logged.last();

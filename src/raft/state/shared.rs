@@ -219,15 +219,15 @@ impl Digests {
 }
 
 /// Which tasks have to be notified after an entry.
-struct Heard {
+struct Wakeups {
     written: bool,
     tracked: bool,
     noticed: bool,
 }
 
-impl Heard {
-    fn of(interest: &WriteWatch) -> Heard {
-        Heard {
+impl Wakeups {
+    fn of(interest: &WriteWatch) -> Wakeups {
+        Wakeups {
             written: interest.has_written(),
             tracked: interest.tracked.has_changes(),
             noticed: !interest.notices.is_empty(),
@@ -369,7 +369,7 @@ impl Shared {
         self.applied.subscribe()
     }
 
-    fn wake(&self, heard: Option<Heard>) {
+    fn wake(&self, heard: Option<Wakeups>) {
         let Some(heard) = heard else { return };
         if heard.written {
             self.written.notify_one();
@@ -410,7 +410,7 @@ impl Shared {
         let mut heard = None;
         if let (Some(new), Some(mut interest)) = (machine.interest(), interest) {
             interest.note_other_state();
-            heard = Some(Heard::of(&interest));
+            heard = Some(Wakeups::of(&interest));
             *new = interest;
         }
         machine.keep_tally(&state.machine);

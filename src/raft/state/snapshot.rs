@@ -6,13 +6,13 @@ use crate::SnapshotMeta;
 use quorate_base::codec::CodecError;
 use quorate_host::random_u64;
 use quorate_machine::{Frozen, Machine, Thaw};
-use quorate_storage::{Claim, Snapshots};
+use quorate_storage::{SnapshotPin, Snapshots};
 
 const READ_BYTES: usize = 256 << 10;
 
 /// A finished snapshot on this node's disk. It isn't deleted while the handle exists.
 pub(crate) struct SnapshotHandle {
-    pub claim: Claim,
+    pub claim: SnapshotPin,
 }
 
 impl fmt::Debug for SnapshotHandle {
@@ -69,7 +69,7 @@ impl From<CodecError> for WriteError {
 }
 
 /// Copies a snapshot of another directory.
-pub(crate) fn copy(claim: &Claim, snapshots: &Snapshots, name: &str) -> io::Result<u64> {
+pub(crate) fn copy(claim: &SnapshotPin, snapshots: &Snapshots, name: &str) -> io::Result<u64> {
     let (mut reader, mut writer) = (claim.read()?, snapshots.create(name)?);
     while let Some(bytes) = reader.next(READ_BYTES)? {
         writer.write(&bytes)?;
@@ -78,7 +78,7 @@ pub(crate) fn copy(claim: &Claim, snapshots: &Snapshots, name: &str) -> io::Resu
 }
 
 /// Reads a whole snapshot into `thaw`.
-pub(crate) fn thaw(claim: &Claim, mut thaw: Thaw) -> io::Result<Thawed> {
+pub(crate) fn thaw(claim: &SnapshotPin, mut thaw: Thaw) -> io::Result<Thawed> {
     let mut reader = claim.read()?;
     let bad = |e| {
         io::Error::new(

@@ -24,7 +24,7 @@ use crate::{LogId, SnapshotMeta, StoredMembership, TypeConfig, delete_replica};
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_host::{Urgency, background, blocking, elsewhere, free, is_shortage};
 use quorate_machine::{Frozen, Thaw};
-use quorate_storage::{Claim, Journal, Record, Snapshots};
+use quorate_storage::{Journal, Record, SnapshotPin, Snapshots};
 
 type OurSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotHandle>;
 
@@ -295,7 +295,7 @@ impl StateMachine {
     }
 
     /// A snapshot from another directory, as in some tests, is copied into this node's.
-    async fn bring_here(&self, claim: Claim) -> io::Result<Claim> {
+    async fn bring_here(&self, claim: SnapshotPin) -> io::Result<SnapshotPin> {
         if self.snapshots.holds(&claim) {
             return Ok(claim);
         }
@@ -304,7 +304,7 @@ impl StateMachine {
     }
 
     /// Reads a snapshot into memory. A shortage of threads or memory may fail a start, but must not end a running replica.
-    async fn load(&self, claim: &Claim) -> io::Result<Thawed> {
+    async fn load(&self, claim: &SnapshotPin) -> io::Result<Thawed> {
         loop {
             let claim = claim.clone();
             let load = blocking(move || {

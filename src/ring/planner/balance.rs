@@ -13,7 +13,7 @@ use std::ops::Range;
 
 use super::sketch::{At, Node, Sketch, Standing, is_shard};
 use super::{Plan, STEPS_MAX, Step};
-use quorate_machine::map::{MapChange, Why};
+use quorate_machine::map::{MapChange, MoveReason};
 
 /// Groups for which one call changes the preferred leader. Each may hand over its leadership, during which its writes wait.
 const LEADERS_MAX: usize = 50;
@@ -83,7 +83,7 @@ impl Plan {
                 group,
                 to: Some(to),
                 from: Some(from),
-                why: Why::Balance,
+                why: MoveReason::Balance,
             };
             self.add(step, may_begin);
             if is_detour {

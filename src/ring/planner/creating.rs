@@ -5,7 +5,7 @@ use super::sketch::{At, Group, Sketch, Standing, is_shard};
 use super::waiting::Waiting;
 use quorate_base::GroupId;
 use quorate_base::limits::COORDINATORS_MAX;
-use quorate_machine::map::{ClusterMap, MapChange, Why};
+use quorate_machine::map::{ClusterMap, MapChange, MoveReason};
 
 /// Groups that one call creates. They start on their nodes and elect their leaders at the same time.
 const CREATES_MAX: usize = 64;
@@ -39,7 +39,7 @@ impl Plan {
         let mut leads = self.sketch.leads();
         for id in missing {
             let Some(mut voters) = self.sketch.voters_of_new(id) else {
-                let why = Why::TooFew;
+                let why = MoveReason::TooFew;
                 self.stuck.push(Waiting::NoNode { group: id, why });
                 continue;
             };

@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use super::sketch::{At, Group, Sketch, Standing};
 use super::{Plan, Step};
 use quorate_base::GroupId;
-use quorate_machine::map::Why;
+use quorate_machine::map::MoveReason;
 
 /// What a shard counts in addition to its size, in MiB. So shards are spread evenly before they have data.
 const SHARD_MIB: u64 = 1024;
@@ -130,7 +130,7 @@ impl Sketch {
             group,
             to: Some(to),
             from: Some(from),
-            why: Why::Balance,
+            why: MoveReason::Balance,
         };
         let back = small.map(|group| step(group, to, from));
         std::iter::once(step(large, from, to)).chain(back).collect()

@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use super::sketch::{At, Node, Sketch, Standing};
 use super::waiting::Waiting;
 use super::{Plan, RECEIVES_MAX, STEPS_MAX, Step};
-use quorate_machine::map::Why;
+use quorate_machine::map::MoveReason;
 
 /// What a group needs, most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -99,11 +99,11 @@ impl Sketch {
         }
         let from = self.leaving(need, voters);
         let why = match from.map(|at| self.nodes[at].standing) {
-            None => Why::TooFew,
-            Some(Standing::Lost) => Why::Lost,
-            Some(Standing::Leaves) => Why::Leaves,
-            Some(Standing::Stays) if need == Need::Heal => Why::Sick,
-            Some(Standing::Stays) => Why::Balance,
+            None => MoveReason::TooFew,
+            Some(Standing::Lost) => MoveReason::Lost,
+            Some(Standing::Leaves) => MoveReason::Leaves,
+            Some(Standing::Stays) if need == Need::Heal => MoveReason::Sick,
+            Some(Standing::Stays) => MoveReason::Balance,
         };
         // Two replicas need each other, so a single one waits for a node that is away if that is to get the third.
         let is_awaited = |node: &Node| node.away && node.standing == Standing::Stays;

@@ -307,7 +307,7 @@ fn a_lost_node_is_replaced_after_its_time_and_gets_its_share_when_it_is_back() {
     world.seen.now = 60_000;
     let first = next_changes(&world.map, &world.seen).into_iter().next();
     assert!(
-        matches!(first, Some(MapChange::Begin(_, step)) if step.why == Why::Lost && step.from == Some(3))
+        matches!(first, Some(MapChange::Begin(_, step)) if step.why == MoveReason::Lost && step.from == Some(3))
     );
     assert!(world.settle() >= held);
     assert_eq!(world.replicas()[2], 0);
@@ -437,7 +437,7 @@ fn a_new_group_needs_a_majority_of_its_nodes() {
     let group = GroupId::Shard(16);
     world.seen.away = [(1, 0), (2, 0)].into();
     world.assert_quiet();
-    let why = Why::TooFew;
+    let why = MoveReason::TooFew;
     assert!(waits(&world.map, &world.seen).contains(&Waiting::NoNode { group, why }));
     world.seen.away.pop_first();
     world.plan();

@@ -5,7 +5,7 @@ use std::fmt;
 use super::sketch::Standing;
 use super::{Plan, RECEIVES_MAX, SENDS_MAX, STEPS_MAX, Seen};
 use quorate_base::{GroupId, Millis, NodeId};
-use quorate_machine::map::{ClusterMap, Move, Why};
+use quorate_machine::map::{ClusterMap, Move, MoveReason};
 
 /// Something that isn't done yet. Its text is for people.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -22,7 +22,7 @@ pub enum Waiting {
     /// The group can't change its replicas, because these nodes are away.
     NoMajority { group: GroupId, away: Vec<NodeId> },
     /// No node can take a new replica.
-    NoNode { group: GroupId, why: Why },
+    NoNode { group: GroupId, why: MoveReason },
     /// Moves towards this node that can't begin yet.
     Queued {
         node: NodeId,
@@ -193,13 +193,13 @@ fn described(step: &Move) -> String {
     }
 }
 
-fn reason(why: Why) -> &'static str {
+fn reason(why: MoveReason) -> &'static str {
     match why {
-        Why::TooFew => "it has too few",
-        Why::Leaves => "a node is leaving",
-        Why::Lost => "a node is lost",
-        Why::Sick => "a node is sick",
-        Why::Balance => "replicas are being rebalanced",
+        MoveReason::TooFew => "it has too few",
+        MoveReason::Leaves => "a node is leaving",
+        MoveReason::Lost => "a node is lost",
+        MoveReason::Sick => "a node is sick",
+        MoveReason::Balance => "replicas are being rebalanced",
     }
 }
 

@@ -59,7 +59,7 @@ pub struct ArchiveOptions {
 #[derive(Clone)]
 pub struct Archive {
     queue: SyncSender<Item>,
-    known: Arc<Known>,
+    known: Arc<ArchiveState>,
     folders: Arc<[PathBuf; 3]>,
     days: u32,
     now: Now,
@@ -78,8 +78,8 @@ pub struct ArchiveFigures {
 
 /// What the writer and the replicas know of the archive.
 #[derive(Default)]
-struct Known {
-    groups: Mutex<BTreeMap<u32, Kept>>,
+struct ArchiveState {
+    groups: Mutex<BTreeMap<u32, ArchivedGroup>>,
     /// The groups with a replica on the node. `None`: not known yet, so nothing may be deleted.
     replicas: Mutex<Option<BTreeSet<u32>>>,
     /// When the writer last synced its files.
@@ -99,7 +99,7 @@ struct Known {
 
 /// What the archive has of a group.
 #[derive(Default)]
-struct Kept {
+struct ArchivedGroup {
     /// The last entry that was passed on.
     last: Option<u64>,
     /// After a gap: the next state must contain this entry.
@@ -108,7 +108,7 @@ struct Kept {
     tried: Option<Millis>,
 }
 
-impl Known {
+impl ArchiveState {
     /// Notes that the archive lacks this entry of a group.
     fn lose(&self, group: u32, index: u64) {
         self.lost.add(1);
@@ -155,7 +155,7 @@ impl Archive {
         let cluster = dir.join(format!("{cluster_id:032x}"));
         let own = cluster.join(format!("node-{node}"));
         let folders = [dir, cluster, own];
-        let known: Arc<Known> = Arc::default();
+        let known: Arc<ArchiveState> = Arc::default();
         known.synced.store(now(), Ordering::Relaxed);
         let (queue, entries) = sync_channel(ARCHIVE_QUEUE_MAX.get());
         let writer = Writer {

@@ -11,7 +11,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 use super::files::{ArchivedEntry, LOG_MAGIC, LogEnds, LogFile, files_in};
-use super::{DAY_MS, Known, Now, UNFINISHED};
+use super::{ArchiveState, DAY_MS, Now, UNFINISHED};
 use quorate_base::Millis;
 use quorate_base::limits::CLOCK_OFF_MS;
 
@@ -38,7 +38,7 @@ pub(super) struct Writer {
     pub folders: [PathBuf; 3],
     pub days: u64,
     pub now: Now,
-    pub known: Arc<Known>,
+    pub known: Arc<ArchiveState>,
     pub open: Option<Open>,
     /// After an error, nothing is tried before this time.
     pub rests_until: Millis,

@@ -29,7 +29,7 @@ impl CommitId {
 }
 
 #[derive(Debug)]
-struct Held {
+struct HeldMessage {
     time: Millis,
     /// For each shard, the number below which records go first. `None`: not all earlier writes are known to be read.
     follows: Option<Arc<Parts>>,
@@ -38,7 +38,7 @@ struct Held {
 /// The commits with messages that are read and not merged.
 #[derive(Debug, Default)]
 pub(super) struct Messages {
-    held: BTreeMap<CommitId, Held>,
+    held: BTreeMap<CommitId, HeldMessage>,
     /// Those that no survey has followed yet, each with [`Merger::read`] after its record.
     unsurveyed: Vec<(u64, CommitId)>,
     /// Those that wait for the end of these attempts.
@@ -53,7 +53,7 @@ impl Messages {
         }
         if record.changes().iter().any(Change::is_message) && !self.held.contains_key(&id) {
             let (time, follows) = (record.time, None);
-            self.held.insert(id, Held { time, follows });
+            self.held.insert(id, HeldMessage { time, follows });
             self.unsurveyed.push((read, id));
         }
     }

@@ -25,7 +25,7 @@ use quorate_base::limits::{BATCH_BYTES_MAX, FEED_PAGE_BYTES};
 use quorate_base::{AttemptId, Millis, Mutant, mutant};
 use quorate_machine::Rank;
 use quorate_machine::commands::Append;
-use quorate_machine::feed::{Change, Description, Format, Page, Progress, Record, What};
+use quorate_machine::feed::{Change, Description, Format, Page, Progress, Record, RecordBody};
 use quorate_machine::values::Packed;
 use quorate_machine::values::stream::Id;
 
@@ -39,9 +39,9 @@ enum Joint {
 impl Joint {
     fn of(record: &Record) -> Option<Joint> {
         match record.what {
-            What::Part(attempt, _) | What::Parts(attempt, _) => Some(Joint::Attempt(attempt)),
-            What::Cut { id, .. } => Some(Joint::Cut(id)),
-            What::Whole(_) | What::After { .. } | What::Piece(_) => None,
+            RecordBody::Part(attempt, _) | RecordBody::Parts(attempt, _) => Some(Joint::Attempt(attempt)),
+            RecordBody::Cut { id, .. } => Some(Joint::Cut(id)),
+            RecordBody::Whole(_) | RecordBody::After { .. } | RecordBody::Piece(_) => None,
         }
     }
 }
@@ -66,7 +66,7 @@ struct Source {
 impl Source {
     /// Keeps a piece. Returns any other record, with the changes of its pieces.
     fn join(&mut self, number: u64, mut record: Arc<Record>) -> Option<Arc<Record>> {
-        if let What::Piece(piece) = &record.what {
+        if let RecordBody::Piece(piece) = &record.what {
             piece.join(&mut self.joining.get_or_insert((number, Vec::new())).1);
             return None;
         }
@@ -263,7 +263,8 @@ impl Merger {
     fn ready_at(&self, shard: u16, number: u64) -> Option<Parts> {
         let record = self.sources.get(&shard)?.records.get(&number)?;
         let Some(joint) = Joint::of(record) else {
-            let waits = matches!(record.what, What::After { shard, below } if !self.is_merged(shard, below));
+            let waits =
+                matches!(record.what, RecordBody::After { shard, below } if !self.is_merged(shard, below));
             return (!waits).then(|| [(shard, number)].into());
         };
         let parts = self
@@ -271,7 +272,8 @@ impl Merger {
             .get(&joint)
             .filter(|_| !self.incomplete.contains(&joint))?;
         let is_free = |(&shard, number)| self.is_merged(shard, self.sources[&shard].records[number].follows);
-        let is_void = matches!(record.what, What::Cut { shards, .. } if parts.len() != usize::from(shards));
+        let is_void =
+            matches!(record.what, RecordBody::Cut { shards, .. } if parts.len() != usize::from(shards));
         (is_void || parts.iter().all(is_free) || mutant::is(Mutant::FeedOutOfOrder)).then(|| parts.clone())
     }
 
@@ -370,7 +372,7 @@ impl Merger {
         let time = records.iter().map(|record| record.time).max().unwrap_or(0);
         let weight = || records.iter().map(|record| record.weight()).sum::<usize>();
         match records[0].what {
-            What::Cut { id, shards } if parts.len() == usize::from(shards) => {
+            RecordBody::Cut { id, shards } if parts.len() == usize::from(shards) => {
                 entries.add_mark(time);
                 let cuts = &mut self.progress.cuts;
                 cuts.push((id, entries.last));
@@ -428,7 +430,7 @@ fn transactions_of(records: &[Arc<Record>]) -> BTreeMap<Rank, Vec<&Change>> {
     let mut all: BTreeMap<Rank, Vec<&Change>> = BTreeMap::new();
     for (part, record) in records.iter().enumerate() {
         let ranks = match &record.what {
-            What::Parts(_, ranked) if !mutant::is(Mutant::FeedJoinsTransactions) => &ranked.ranks[..],
+            RecordBody::Parts(_, ranked) if !mutant::is(Mutant::FeedJoinsTransactions) => &ranked.ranks[..],
             _ => &[],
         };
         for (at, change) in record.changes().iter().enumerate() {

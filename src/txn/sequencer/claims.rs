@@ -7,7 +7,7 @@
 //!                                                                   └─ the prepare of T3 is held back ─────┴─▶ proposed
 //! ```
 //!
-//! A prepare that is held back may have locks on other shards, so waits could form a cycle. [`Claim::stops`] avoids the likely ones, and
+//! A prepare that is held back may have locks on other shards, so waits could form a cycle. [`KeyClaim::stops`] avoids the likely ones, and
 //! the time limit of a claim ends the others.
 
 use std::sync::Arc;
@@ -26,11 +26,11 @@ const LASTS_MAX: Duration = Duration::from_secs(1);
 pub struct LockedReads {
     /// Whether any read waits for a lock.
     pub any: bool,
-    pub claims: Vec<Claim>,
+    pub claims: Vec<KeyClaim>,
 }
 
 #[derive(Clone)]
-pub struct Claim {
+pub struct KeyClaim {
     /// `None`: all keys.
     keys: Option<Arc<KeySet>>,
     /// The youngest of the transactions that the read waits for.
@@ -39,7 +39,7 @@ pub struct Claim {
     until: Duration,
 }
 
-impl Claim {
+impl KeyClaim {
     fn stops(&self, prepare: &Prepare, shard: &Shard) -> bool {
         let overlaps = || match (&self.keys, &prepare.scope) {
             (Some(claimed), Scope::Keys(keys)) => keys.iter().any(|key| claimed.contains(key)),
@@ -58,7 +58,7 @@ pub struct Claimant {
     /// It claims nothing while it waits for transactions that were prepared up to this log entry. One of them may be stuck, for example
     /// without its coordinator, and must not hold up the writers of the read's other keys.
     awaits: u64,
-    claim: Option<Claim>,
+    claim: Option<KeyClaim>,
 }
 
 impl Claimant {
@@ -74,7 +74,7 @@ impl Claimant {
     }
 
     /// To be called each time that the read has found a lock. Returns its claim, if it has one now.
-    pub fn claim(&mut self, machine: &Machine, applied: u64, now: Duration) -> Option<Claim> {
+    pub fn claim(&mut self, machine: &Machine, applied: u64, now: Duration) -> Option<KeyClaim> {
         let shard = machine.as_shard()?;
         if self.claim.take_if(|claim| claim.until <= now).is_some() {
             self.awaits = applied;
@@ -83,7 +83,7 @@ impl Claimant {
             return None;
         }
         let youngest = shard.youngest_owner(&self.scope)?;
-        let claim = self.claim.get_or_insert_with(|| Claim {
+        let claim = self.claim.get_or_insert_with(|| KeyClaim {
             keys: match &self.scope {
                 Scope::Keys(keys) => Some(Arc::new(keys.iter().cloned().collect())),
                 Scope::All => None,
@@ -110,7 +110,7 @@ impl LockedReads {
             return None;
         };
         // Claims that came after the prepare don't count, or a stream of reads would starve it. A timed commit would miss its time.
-        let holds = |claim: &&Claim| {
+        let holds = |claim: &&KeyClaim| {
             claim.since <= arrived
                 && now < claim.until
                 && request.at().is_none()

@@ -46,7 +46,7 @@ mod turns;
 
 use std::time::Duration;
 
-pub use self::claims::{Claim, Claimant, LockedReads};
+pub use self::claims::{Claimant, KeyClaim, LockedReads};
 use self::precedence::Behind;
 pub use self::turns::{Holder, Turns};
 use quorate_base::bounds::BATCH_REQUESTS_MAX;

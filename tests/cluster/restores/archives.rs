@@ -276,7 +276,7 @@ fn random_moments_are_replayed_exactly_or_refused_while_nodes_shards_and_archive
     );
     let (writes, calm) = thread::scope(|scope| {
         let writer = scope.spawn(|| write(&addresses, &ends));
-        let _ends = Ending(&ends);
+        let _ends = StopWriterOnDrop(&ends);
         let inherits = join(&mut nodes, "");
         eventually("the new node archives", SOON, || {
             metric(&nodes, inherits, "quorate_archive_gaps")
@@ -323,9 +323,9 @@ fn random_moments_are_replayed_exactly_or_refused_while_nodes_shards_and_archive
 }
 
 /// Ends the writer, also if the test fails.
-struct Ending<'a>(&'a AtomicBool);
+struct StopWriterOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Ending<'_> {
+impl Drop for StopWriterOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }

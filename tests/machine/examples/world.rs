@@ -13,8 +13,8 @@ use quorate_machine::feed::FeedStep;
 use quorate_machine::key_table::KeySet;
 use quorate_machine::keyspace::Keyspace;
 use quorate_machine::{
-    Body, ChannelMessage, Command, FunctionChange, Held, Mode, Read, ReadOutcome, Request, Response, Room,
-    Seen, Terms, Vote,
+    Body, ChannelMessage, Command, FunctionChange, KeyContent, Mode, Read, ReadOutcome, Request, Response,
+    Room, Seen, Terms, Vote,
 };
 use quorate_script::{Budget, Outside, Ran, Random, RunContext, sha1_hex};
 use quorate_txn::{Optimistic, Plan, Scratch};
@@ -357,7 +357,7 @@ fn replies(response: Response) -> Vec<Reply> {
 
 impl Outside for World {
     /// A script shares the values of its node's replica. Those of other shards arrive in a message.
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>> {
+    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
         let read = Read::Values {
             keys: keys.to_vec(),
             most: u64::MAX,

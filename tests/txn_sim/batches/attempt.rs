@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use quorate_base::events::Events;
 use quorate_base::{Error, RetryReason};
-use quorate_machine::{Command, Condition, Decision, Held, Publication, Read, Seen};
+use quorate_machine::{Command, Condition, Decision, KeyContent, Publication, Read, Seen};
 use quorate_txn::{Commit, Job, Outcome, Plan, Protocol, Ran, Route, Scratch, Transaction, Tried, Used};
 
 use super::World;
@@ -15,7 +15,7 @@ use super::gateway::{Gateway, Ticket, recorded};
 use super::ops::{Op, key, number_of, plan, shard_of};
 
 /// The keys that a batch has read, by their numbers, each with its value and the condition that it is unchanged.
-type Fetched = BTreeMap<usize, (Held, Condition)>;
+type Fetched = BTreeMap<usize, (KeyContent, Condition)>;
 
 fn read_of(n: usize) -> Read {
     Read::Values {
@@ -24,7 +24,7 @@ fn read_of(n: usize) -> Read {
     }
 }
 
-fn value_in(seen: Seen) -> (Held, Condition) {
+fn value_in(seen: Seen) -> (KeyContent, Condition) {
     match seen {
         Seen::Values {
             mut held,
@@ -63,7 +63,7 @@ fn outcome_of(plan: &Plan, ended: Ended) -> Outcome {
 }
 
 impl World {
-    pub async fn fetch(self: &Rc<Self>, n: usize) -> Option<(Held, Condition)> {
+    pub async fn fetch(self: &Rc<Self>, n: usize) -> Option<(KeyContent, Condition)> {
         self.read(shard_of(&key(n)), &read_of(n)).await.map(value_in)
     }
 

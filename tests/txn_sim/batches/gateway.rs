@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Millis, RequestId, Result, RetryReason};
-use quorate_machine::{Command, Condition, Held};
+use quorate_machine::{Command, Condition, KeyContent};
 use quorate_txn::{
     BatchId, Driver, Execution, Forwarded, Job, Next, Number, Optimistic, Outcome, Plan, Route, Scheduler,
     Situation, Tried, serve,
@@ -39,7 +39,7 @@ pub struct Gateway {
     pub name: u64,
     pub process: Process,
     /// Values that were read or written before, with their versions. They may be stale.
-    pub recent: RefCell<BTreeMap<usize, (Held, Condition)>>,
+    pub recent: RefCell<BTreeMap<usize, (KeyContent, Condition)>>,
     scheduler: RefCell<Scheduler<Queued>>,
     /// For the checks: the keys of the jobs that wait, by their order, and those of the batches that are not released.
     waiting: RefCell<BTreeMap<u64, KeySet>>,
@@ -115,9 +115,9 @@ impl Gateway {
 }
 
 /// What a gateway knows when it classifies a request.
-struct Known<'a>(&'a World);
+struct GatewayView<'a>(&'a World);
 
-impl Situation for Known<'_> {
+impl Situation for GatewayView<'_> {
     fn are_led(&self, keys: &[&bytes::Bytes]) -> bool {
         keys.iter()
             .all(|key| self.0.is_led(GroupId::Shard(shard_of(key))))
@@ -165,7 +165,7 @@ impl Driver for Serving<'_> {
 
     async fn attempt(&mut self) -> Next {
         let (world, gateway, job) = (self.world, self.gateway, &mut self.ticket.job);
-        let route = job.classify(&Known(world));
+        let route = job.classify(&GatewayView(world));
         let may_leave = route == (Route::Compute { is_alone: false })
             && !job.stays
             && job.request.transactions.is_empty();

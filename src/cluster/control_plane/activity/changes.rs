@@ -195,7 +195,7 @@ impl Changes {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_machine::map::{Member, Why};
+    use quorate_machine::map::{Member, MoveReason};
 
     #[test]
     fn the_replacement_of_a_node_is_told_step_by_step() {
@@ -226,7 +226,7 @@ mod tests {
         let step = Move {
             to: Some(4),
             from: Some(3),
-            why: Why::Leaves,
+            why: MoveReason::Leaves,
             since: 1,
         };
         let begin = |map: &mut ClusterMap| map.moves = [(shard, step)].into();

@@ -35,7 +35,7 @@ impl Condition {
     }
 }
 
-struct Held {
+struct OngoingCondition {
     condition: Condition,
     since: Millis,
     looks: u32,
@@ -44,7 +44,7 @@ struct Held {
 }
 
 #[derive(Default)]
-pub(crate) struct Conditions(BTreeMap<String, Held>);
+pub(crate) struct Conditions(BTreeMap<String, OngoingCondition>);
 
 impl Conditions {
     /// Compares the warnings with those of the last look. `is_reachable` is `None` for a node that was removed.
@@ -70,7 +70,7 @@ impl Conditions {
                 Some(held) => (held.since, held.looks.saturating_add(1), held.told),
                 None => (at, 1, None),
             };
-            let mut held = Held {
+            let mut held = OngoingCondition {
                 condition,
                 since,
                 looks,

@@ -20,10 +20,10 @@ const GRACE: Duration = Duration::from_secs(4);
 
 /// Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Coverage(Arc<Mutex<Known>>);
+pub(crate) struct Coverage(Arc<Mutex<CoverageReports>>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct CoverageReports {
     /// The groups that each node archives, and when it has said so.
     told: BTreeMap<NodeId, (Vec<GroupId>, Instant)>,
     /// Since when nobody archives a group.

@@ -21,8 +21,8 @@ use futures::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::data_plane::executor::planner::Planner;
-use crate::rpc::asking::RouteError;
 use crate::rpc::errors::{busy, unexpected};
+use crate::rpc::leader_calls::RouteError;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::{CopyFacts, CopyReply, CopyRequest};
 use crate::rpc::router::Router;

@@ -27,10 +27,10 @@ type Name = (u64, GroupId);
 /// Cheap to clone.
 #[derive(Clone, Default)]
 pub(crate) struct Copies {
-    kept: Arc<Mutex<BTreeMap<Name, Kept>>>,
+    kept: Arc<Mutex<BTreeMap<Name, RetainedCopy>>>,
 }
 
-struct Kept {
+struct RetainedCopy {
     copy: Arc<ShardCopy>,
     /// When this copy, or another one with the same id, was last read.
     read: Instant,
@@ -118,7 +118,7 @@ impl Copies {
     }
 
     fn keep(&self, name: Name, copy: ShardCopy) {
-        let kept = Kept {
+        let kept = RetainedCopy {
             copy: Arc::new(copy),
             read: Instant::now(),
             large: None,

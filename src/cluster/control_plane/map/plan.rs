@@ -8,7 +8,7 @@ use super::view::{ANSWER, last_map, seen};
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use quorate_base::{GroupId, Millis, NodeId, Result};
-use quorate_machine::map::{ClusterMap, MapChange, Move, Why};
+use quorate_machine::map::{ClusterMap, MapChange, Move, MoveReason};
 use quorate_ring::planner::{Seen, Waiting, next_changes, waits};
 
 /// A group that changes its replicas or its slots or has to, or a node that others wait for.
@@ -33,7 +33,7 @@ pub struct PlanRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason {
     /// It changes its replicas.
-    Replicas(Why),
+    Replicas(MoveReason),
     /// It is new, and has had no leader yet.
     New,
     /// It gives slots to another shard.
@@ -98,7 +98,7 @@ fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
             Some(row(Some(group), step.from, step.to, why, its_turn))
         }
         MapChange::Remove(node) => {
-            let why = Reason::Replicas(Why::Leaves);
+            let why = Reason::Replicas(MoveReason::Leaves);
             Some(row(None, Some(node), None, why, "its removal".into()))
         }
         MapChange::Create(group, _) => Some(row(Some(group), None, None, Reason::New, "its turn".into())),
@@ -110,11 +110,11 @@ fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
         match waiting {
             // The groups' leaders tell more about their moves, and for a full node nothing has to be done.
             Waiting::Moves { .. } | Waiting::Full { .. } => None,
-            Waiting::NoMajority { group, .. } => row(Some(group), None, None, Why::Lost),
+            Waiting::NoMajority { group, .. } => row(Some(group), None, None, MoveReason::Lost),
             Waiting::NoNode { group, why } => row(Some(group), None, None, why),
-            Waiting::Queued { node, .. } => row(None, None, Some(node), Why::Balance),
-            Waiting::Away { node, .. } => row(None, Some(node), None, Why::Lost),
-            Waiting::Leaves { node, .. } => row(None, Some(node), None, Why::Leaves),
+            Waiting::Queued { node, .. } => row(None, None, Some(node), MoveReason::Balance),
+            Waiting::Away { node, .. } => row(None, Some(node), None, MoveReason::Lost),
+            Waiting::Leaves { node, .. } => row(None, Some(node), None, MoveReason::Leaves),
         }
     });
     let new = map.fresh.iter();
@@ -174,7 +174,7 @@ mod tests {
         let step = Move {
             to: Some(4),
             from: Some(3),
-            why: Why::Leaves,
+            why: MoveReason::Leaves,
             since: 7,
         };
         assert_eq!(map.change(MapChange::Leaves(3, true)), Ok(()));
@@ -182,7 +182,7 @@ mod tests {
         let rows = not_begun(&map, &Seen::default());
         let begins: Vec<&PlanRow> = rows.iter().filter(|row| row.group.is_some()).collect();
         assert!(!begins.is_empty() && begins.iter().all(|row| row.group != Some(GroupId::Shard(0))));
-        let leaves = Reason::Replicas(Why::Leaves);
+        let leaves = Reason::Replicas(MoveReason::Leaves);
         assert_eq!((begins[0].from, begins[0].why), (Some(3), leaves));
         assert_eq!(begins[0].waits_for.as_deref(), Some("its turn"));
         let leaves = rows.last().and_then(|row| row.waits_for.as_deref());

@@ -39,7 +39,7 @@ const MARK: u8 = 2;
 const ROUNDS_FOR_JOINED: u64 = 5;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(crate) struct Claim {
+pub(crate) struct MembershipClaim {
     mark: u8,
     pub(super) cluster_id: u128,
     layout: String,
@@ -60,9 +60,9 @@ struct Evidence {
     addresses: Vec<u64>,
 }
 
-impl Claim {
-    pub(crate) fn decode(message: &[u8]) -> Option<Claim> {
-        let (mut claim, used) = codec::decode_prefix::<Claim>(message).ok()?;
+impl MembershipClaim {
+    pub(crate) fn decode(message: &[u8]) -> Option<MembershipClaim> {
+        let (mut claim, used) = codec::decode_prefix::<MembershipClaim>(message).ok()?;
         if used < message.len() {
             claim.evidence = Some(codec::decode_first(&message[used..]).ok()?);
         }
@@ -207,7 +207,7 @@ impl<'a> Claimants<'a> {
                 biased;
                 Some(heard) = calls.next() => {
                     // Peers dial this port too, in vain so far.
-                    if let Some(claim) = Result::<bytes::Bytes, io::Error>::ok(heard).and_then(|message| Claim::decode(&message)) {
+                    if let Some(claim) = Result::<bytes::Bytes, io::Error>::ok(heard).and_then(|message| MembershipClaim::decode(&message)) {
                         self.note(claim);
                     }
                 }
@@ -216,7 +216,7 @@ impl<'a> Claimants<'a> {
         }
     }
 
-    fn note(&self, claim: Claim) {
+    fn note(&self, claim: MembershipClaim) {
         let mut senders = self.senders.lock();
         // The only founder of a cluster without a token gets no evidence.
         let is_bare = claim.evidence.is_none() && self.token.is_empty();
@@ -276,7 +276,7 @@ impl Claiming {
             return;
         };
         let needs_evidence = !self.config.cluster.token.is_empty() || self.config.founders() != [node];
-        let claim = Claim {
+        let claim = MembershipClaim {
             mark: MARK,
             cluster_id: self.cluster_id,
             layout: self.config.layout(),
@@ -342,7 +342,7 @@ mod tests {
 
     #[test]
     fn only_a_node_that_has_always_been_alone_at_the_claimed_address_gives_way() {
-        let claim = Claim::decode(OF_WIRE_19).expect("the bytes of wire version 19");
+        let claim = MembershipClaim::decode(OF_WIRE_19).expect("the bytes of wire version 19");
         let at = |peers: &[&str]| {
             let members = peers.iter().map(|&peer| Member {
                 peer: peer.into(),
@@ -370,7 +370,7 @@ mod tests {
     #[test]
     fn a_joining_node_follows_a_claim_with_its_token_or_else_its_seed() {
         let bytes = [OF_WIRE_19, EVIDENCE].concat();
-        let mut claim = Claim::decode(&bytes).expect("the bytes of wire version 20");
+        let mut claim = MembershipClaim::decode(&bytes).expect("the bytes of wire version 20");
         assert_eq!(claim.encode(), Some(bytes));
         let seeds = ["gone:1".to_owned()];
         assert!(claim.is_for_joining("t", &seeds) && !claim.is_for_joining("", &seeds));
@@ -382,10 +382,11 @@ mod tests {
     fn a_waiting_node_asks_the_last_claimants() {
         let (me, seeds) = (own().section, ["gone:1".to_owned()]);
         let claimants = Claimants::new(&me, "t", &seeds);
-        let claim = Claim::decode(&[OF_WIRE_19, EVIDENCE].concat()).expect("the bytes of wire version 20");
+        let claim =
+            MembershipClaim::decode(&[OF_WIRE_19, EVIDENCE].concat()).expect("the bytes of wire version 20");
         let senders: Vec<String> = (0..=CLAIMANTS_MAX.get()).map(|n| format!("member:{n}")).collect();
         for sender in &senders {
-            claimants.note(Claim {
+            claimants.note(MembershipClaim {
                 address: me.peer_address(),
                 sender: sender.clone(),
                 ..claim.clone()

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-use super::claims::Claim;
+use super::claims::MembershipClaim;
 use super::error::JoinError;
 use super::remembered::{Joined, section_of};
 use super::{Answer, Request, UNKNOWN};
@@ -36,7 +36,7 @@ struct Calls {
     /// The nodes that have announced themselves, with the ids of their clusters.
     members: BTreeMap<NodeId, (u128, Member)>,
     /// The last claim on this node, and when it came.
-    claim: Option<(Claim, Instant)>,
+    claim: Option<(MembershipClaim, Instant)>,
     /// The sender of a claim that would be for this node if it had that token.
     other_token: Option<(String, String)>,
 }
@@ -54,7 +54,7 @@ impl Callers {
         links.admit_newcomers(Arc::new(move |request: Bytes| {
             let mut calls = all.0.lock();
             let claimant = calls.claim.as_ref().map(|(claim, _)| claim.cluster_id);
-            if let Some(claim) = Claim::decode(&request) {
+            if let Some(claim) = MembershipClaim::decode(&request) {
                 if claim.is_for_founder(&config, me, &dialling.affiliation()) {
                     dialling.trust(claim.cluster_id);
                     calls.claim = Some((claim, Instant::now()));
@@ -133,11 +133,11 @@ pub(crate) fn answers(
     cluster_id: u128,
     router: Router,
     links: Links,
-    claims: mpsc::Sender<Claim>,
+    claims: mpsc::Sender<MembershipClaim>,
 ) -> Admit {
     let affiliation = links.affiliation();
     Arc::new(move |request: Bytes| {
-        if let Some(claim) = Claim::decode(&request) {
+        if let Some(claim) = MembershipClaim::decode(&request) {
             if router.map().get().nodes.len() == 1 {
                 claim.ask_sender(cluster_id, &links);
             }

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use super::loads::{CALM, Loads};
 use super::outage::Outage;
-use crate::health::{Health, Heard};
+use crate::health::{Health, PulseAnswer};
 use crate::rpc::agreed::{Agreed, HOME};
 use crate::rpc::known_map::KnownMap;
 use crate::rpc::known_users::{self, KnownUsers};
@@ -340,7 +340,7 @@ impl LeaderWatch {
             self.health().hear(peer, begun.elapsed(), None);
             return None;
         };
-        let heard = Heard {
+        let heard = PulseAnswer {
             has_slow_disk: pulse.has_slow_disk,
             is_busy: pulse.load.max(self.own_load()) >= Some(CALM),
             lag: Duration::from_micros(pulse.lag_us).max(self.health().lag()),

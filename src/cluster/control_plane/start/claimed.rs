@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::StartError;
-use crate::control_plane::membership::claims::Claim;
+use crate::control_plane::membership::claims::MembershipClaim;
 use crate::control_plane::membership::host;
 use crate::control_plane::membership::remembered::{Phase, keep_phase, with_store};
 use crate::node::Node;
@@ -97,7 +97,7 @@ pub(super) async fn note(store: &Store, phase: Phase) {
     }
 }
 
-fn advice(claim: &Claim, phase: Phase) -> String {
+fn advice(claim: &MembershipClaim, phase: Phase) -> String {
     let next = match phase {
         Phase::Abandoned => {
             "The new cluster has no keys. Start this node again, and it returns to the earlier one"

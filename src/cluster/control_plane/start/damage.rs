@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::announcing::{Announcing, Answer};
 use super::opened::check_records;
-use super::{Env, StartError, copies, first_map, volumes};
+use super::{Env, StartError, duplicate_process, first_map, volumes};
 use crate::control_plane::cluster_version::bootstrap;
 use crate::control_plane::membership::remembered::{keep_outdated, last_outdated};
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
@@ -86,7 +86,7 @@ pub(super) async fn repair(
             let found = tokio::select! {
                 biased;
                 error = volumes::until_replaced(links, store) => return Err(error),
-                why = copies::until_second(links, store) => return Err(StartError::Raft(why)),
+                why = duplicate_process::until_second(links, store) => return Err(StartError::Raft(why)),
                 found = await_healthy_peers(&answer, &kept, config, me, links) => found?,
             };
             links.set_awaits_refill(false);

@@ -14,7 +14,7 @@ use crate::rpc::agreed::HOME;
 use crate::rpc::messages::PeerRequest;
 use quorate_base::GroupId;
 use quorate_host::{blocking, until_beat};
-use quorate_raft::halting::{EntryId, Gates, Obstacle, Ruling, Step, contents};
+use quorate_raft::halting::{EntryId, Gates, HaltReason, Ruling, Step, contents};
 
 const TELL_EVERY: Duration = Duration::from_millis(250);
 const SAVE_EVERY: Duration = Duration::from_secs(1);
@@ -121,7 +121,7 @@ impl Halting {
         join_all(all.map(|to| router.ask_member(to, HOME, &request, limit))).await;
     }
 
-    async fn halt(&self, group: GroupId, entry: EntryId, obstacle: Obstacle) -> Halt {
+    async fn halt(&self, group: GroupId, entry: EntryId, obstacle: HaltReason) -> Halt {
         let before = self
             .own
             .iter()
@@ -144,7 +144,7 @@ impl Halting {
 
 fn log(absence: &Absence) {
     match &absence.halt {
-        Some(halt) if halt.obstacle == Obstacle::Deaths => {
+        Some(halt) if halt.obstacle == HaltReason::CrashLoop => {
             let commands = halt.contents.as_ref().map(|all| all.commands.join(", "));
             tracing::error!(
                 commands,

@@ -3,8 +3,8 @@
 mod announcing;
 mod claimed;
 pub(crate) mod config_check;
-mod copies;
 mod damage;
+mod duplicate_process;
 pub(crate) mod env;
 mod following;
 mod halting;
@@ -269,7 +269,8 @@ async fn open_and_join(options: NodeOptions) -> Result<Node, StartError> {
     if let Some(identity) = &known {
         // After a repair the links run, and the node might hear itself.
         if listener.is_some() {
-            copies::check_old_address(env.network.as_ref(), &config, identity, &last, &store).await?;
+            duplicate_process::check_old_address(env.network.as_ref(), &config, identity, &last, &store)
+                .await?;
         }
         links.fix_layout(&identity.layout);
         volumes::recall(&store, &links, identity, &journal).await?;

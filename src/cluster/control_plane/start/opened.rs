@@ -15,10 +15,12 @@ use quorate_base::NodeId;
 use quorate_config::Config;
 use quorate_host::blocking;
 use quorate_machine::map::ClusterMap;
-use quorate_storage::{ASIDE, COPIES, Claim, Disk, Identity, IdentityError, Journal, Snapshots, Store, Tell};
+use quorate_storage::{
+    ASIDE, COPIES, Disk, Identity, IdentityError, Journal, SnapshotPin, Snapshots, Store, Tell,
+};
 
 /// Opens the snapshots, and returns claims on the current ones.
-fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<Claim>)> {
+fn open_snapshots(disk: Arc<dyn Disk>, journal: &Journal) -> io::Result<(Snapshots, Vec<SnapshotPin>)> {
     let current = journal.current_snapshots();
     let snapshots = Snapshots::open(disk, &current)?;
     let claims = current.iter().map(|name| snapshots.claim(name)).collect();
@@ -84,7 +86,7 @@ pub(crate) struct Opened {
     pub journal: Journal,
     pub snapshots: Snapshots,
     /// Keeps the snapshots open until they are loaded. Opening one takes longer than reading it.
-    pub verified: Vec<Claim>,
+    pub verified: Vec<SnapshotPin>,
     pub(super) pending: Option<Pending>,
     pub phase: Phase,
 }
@@ -94,7 +96,7 @@ impl Opened {
         let (env, config, tell) = (env.clone(), config.clone(), tell_here());
         let read = blocking(move || Ok(Opened::read_directory(&env, &config, id, tell))).await;
         let (opened, place) = read.map_err(|e| StartError::Storage(e.to_string()))??;
-        let verify = |claim: Claim| blocking(move || claim.verify());
+        let verify = |claim: SnapshotPin| blocking(move || claim.verify());
         // All have to end, so that no file is in use if they are set aside.
         let verified = join_all(opened.verified.iter().cloned().map(verify)).await;
         // After an error the files are closed, which waits for the disk.

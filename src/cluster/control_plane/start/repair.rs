@@ -24,7 +24,7 @@ use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::{Body, Holdings, Request, Response, Rules, SlotStep};
 use quorate_raft::Group;
-use quorate_ring::recovery::{Found, LastEntries, Repair, repair};
+use quorate_ring::recovery::{LastEntries, Repair, RepairInput, repair};
 use quorate_storage::Store;
 
 const AGAIN: Duration = Duration::from_millis(100);
@@ -181,7 +181,7 @@ impl Repairing {
             &map.slots.owners
         };
         let now = self.node.now();
-        let found = Found {
+        let found = RepairInput {
             owners: mapped,
             given: &map.slots.given,
             held: &held,

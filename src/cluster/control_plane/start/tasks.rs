@@ -13,7 +13,7 @@ use super::late::Late;
 use super::repair::Repairing;
 use super::replicas::Replicas;
 use super::salvage::Pending;
-use super::{MAP, claimed, copies, halting, inheriting, join, volumes};
+use super::{MAP, claimed, duplicate_process, halting, inheriting, join, volumes};
 use crate::control_plane::cluster_version::bootstrap;
 use crate::control_plane::local_replicas::digests::Digests;
 use crate::control_plane::local_replicas::housekeeping::Housekeeping;
@@ -25,7 +25,7 @@ use crate::control_plane::placement::replica_planner::Planning;
 use crate::control_plane::placement::shard_planner::Sharding;
 use crate::control_plane::placement::slots::SlotMoving;
 use crate::control_plane::status::report::{self, missing_replica};
-use crate::data_plane::commit::forgetting;
+use crate::data_plane::commit::kept_votes;
 use crate::data_plane::commit::recovery::Recovery;
 use crate::node::Node;
 use quorate_host::{BusyTime, Network};
@@ -67,7 +67,11 @@ pub(super) async fn follow_map(
         store.clone(),
         fatal.clone(),
     ));
-    quorate_host::spawn(copies::end_if_second(links.clone(), store.clone(), fatal.clone()));
+    quorate_host::spawn(duplicate_process::end_if_second(
+        links.clone(),
+        store.clone(),
+        fatal.clone(),
+    ));
     quorate_host::spawn(async move {
         // The map in another cluster's data directory leads to that cluster. So first try the addresses in the config file.
         if nodes > 1 {
@@ -208,7 +212,7 @@ pub(super) fn start_tasks(
         timeout_ms: inner.config.timeouts.recovery_ms,
     };
     quorate_host::spawn(recovery.run());
-    quorate_host::spawn(forgetting::run(Arc::clone(groups), router.clone()));
+    quorate_host::spawn(kept_votes::run(Arc::clone(groups), router.clone()));
     quorate_host::spawn(bootstrap::run(Arc::clone(&inner.config), router.clone()));
     let memory = inner.node_state.memory.clone();
     quorate_host::spawn(memory.run(router.clone()));

@@ -20,8 +20,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::salvage::Pending;
-use super::{StartError, copies};
-use crate::control_plane::membership::claims::Claim;
+use super::{StartError, duplicate_process};
+use crate::control_plane::membership::claims::MembershipClaim;
 use crate::control_plane::membership::remembered::{
     Phase, keep_outdated, keep_phase, keep_refills, known_nonce, last_map, last_refills, last_settings,
     with_store,
@@ -149,7 +149,7 @@ pub(super) async fn ask_peers(
         // The directory may be from before the cluster has grown. Then it knows no peer, and is a quorum by itself.
         let (asking, cluster_id) = (links.clone(), identity.cluster_id);
         links.admit_newcomers(Arc::new(move |request: Bytes| {
-            if let Some(claim) = Claim::decode(&request) {
+            if let Some(claim) = MembershipClaim::decode(&request) {
                 claim.ask_sender(cluster_id, &asking);
             }
             std::future::ready(Bytes::new()).boxed()
@@ -204,7 +204,7 @@ pub(super) async fn end_if_replaced(links: Links, store: Store, fatal: watch::Se
 pub(super) async fn until_replaced(links: &Links, store: &Store) -> StartError {
     // This can't fail, because `links` has the sender.
     let _ = links.replaced().wait_for(|&is_replaced| is_replaced).await;
-    copies::mark(store).await;
+    duplicate_process::mark(store).await;
     StartError::Replaced
 }
 

@@ -42,7 +42,7 @@ struct Inner {
     /// The deliveries to tell, by shard. `Some` while a task is going to take them.
     untold: Mutex<Option<BTreeMap<GroupId, Vec<u64>>>>,
     /// By process, so that neither a busy node nor a restart displaces what a dead one has told last.
-    heard: Mutex<BTreeMap<u64, Heard>>,
+    heard: Mutex<BTreeMap<u64, ReportedLoans>>,
     /// A random name of this process.
     name: OnceLock<u64>,
 }
@@ -54,7 +54,7 @@ struct Open {
     is_delivered: bool,
 }
 
-struct Heard {
+struct ReportedLoans {
     at: Instant,
     ids: VecDeque<u64>,
 }
@@ -162,7 +162,7 @@ impl Deliveries {
         if !all.contains_key(&process) {
             all.retain(|_, heard| at < heard.at + HEARD_FOR);
         }
-        let heard = all.entry(process).or_insert(Heard {
+        let heard = all.entry(process).or_insert(ReportedLoans {
             at,
             ids: VecDeque::new(),
         });

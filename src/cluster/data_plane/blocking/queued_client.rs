@@ -87,7 +87,7 @@ impl QueuedClient {
 
     fn join_all(&mut self, anew: bool, which: impl Fn(&GroupId) -> bool) {
         for (&group, at) in self.shards.iter().filter(|(group, _)| which(group)) {
-            let waiting = Waiting {
+            let waiting = ShardWait {
                 router: self.router.clone(),
                 id: self.id,
                 since: self.since,
@@ -183,7 +183,7 @@ impl Drop for QueuedClient {
 }
 
 /// The wait at one shard.
-struct Waiting {
+struct ShardWait {
     router: Router,
     id: WaiterId,
     since: Instant,
@@ -194,7 +194,7 @@ struct Waiting {
     anew: bool,
 }
 
-impl Waiting {
+impl ShardWait {
     async fn run(mut self) -> GroupId {
         let mut search = Search::default();
         loop {

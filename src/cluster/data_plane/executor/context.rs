@@ -4,7 +4,7 @@
 use tokio::time::Instant;
 
 use crate::data_plane::tracking::TrackingClient;
-use crate::rpc::caller::{Caller, Callers, Waiting};
+use crate::rpc::caller::{Caller, Callers, WaitGuard};
 use crate::rpc::sent::SentLog;
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ impl Context {
 
     /// Counts the caller as waiting, until the result is dropped.
     #[must_use]
-    pub fn begin_wait(&self) -> Waiting<'_> {
+    pub fn begin_wait(&self) -> WaitGuard<'_> {
         self.callers.wait_from(Instant::now())
     }
 

@@ -1,4 +1,4 @@
-//! Does for a request what the loop in `txn/serving.rs` asks for.
+//! Does for a request what the loop in `txn/request_loop.rs` asks for.
 //!
 //! A connection has room for this future at all times, and each request writes all of it that it uses. So only the route of independent
 //! commands is part of it, and all else is boxed.

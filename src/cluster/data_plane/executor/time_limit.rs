@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::context::Context;
 use super::planner::Planner;
-use crate::rpc::caller::Waiting;
+use crate::rpc::caller::WaitGuard;
 use crate::rpc::sent::Wait;
 use quorate_base::RetryReason;
 
@@ -27,7 +27,7 @@ const LOOK: Duration = Duration::from_millis(500);
 pub(crate) struct TimeLimit<'a> {
     planner: &'a Planner,
     pub context: &'a Context,
-    running: Option<(Span, Waiting<'a>)>,
+    running: Option<(Span, WaitGuard<'a>)>,
     pauses: u32,
 }
 

@@ -72,16 +72,16 @@ struct Try {
     /// When its wait has ended, or when it was abandoned.
     at: Instant,
     limit: Duration,
-    held: Option<Held>,
+    held: Option<TimedTurn>,
     has_earlier_turn: bool,
     has_waited_in_vain: bool,
 }
 
 /// A turn that a timer may take away.
-struct Held(Arc<Mutex<Option<Turn>>>);
+struct TimedTurn(Arc<Mutex<Option<Turn>>>);
 
-impl Held {
-    fn new(turn: Turn, time: Duration, has_run_out: impl FnOnce() + Send + 'static) -> Held {
+impl TimedTurn {
+    fn new(turn: Turn, time: Duration, has_run_out: impl FnOnce() + Send + 'static) -> TimedTurn {
         let held = Arc::new(Mutex::new(Some(turn)));
         let timer = Arc::downgrade(&held);
         quorate_host::spawn(async move {
@@ -90,7 +90,7 @@ impl Held {
                 has_run_out();
             }
         });
-        Held(held)
+        TimedTurn(held)
     }
 
     fn take(self) -> Option<Turn> {
@@ -254,7 +254,7 @@ impl Watching {
             let keys = current.keys.values().flatten().copied().collect();
             let overruns = Arc::clone(&turns.overruns);
             let has_run_out = move || drop(overruns.note_loss(keys));
-            current.held = Some(Held::new(turn, current.limit, has_run_out));
+            current.held = Some(TimedTurn::new(turn, current.limit, has_run_out));
         }
     }
 
@@ -292,7 +292,7 @@ impl Watching {
         };
         state.unused += 1;
         if state.retries_at_once && !ended.has_earlier_turn && !mutant::is(Mutant::RetriesQueueAgain) {
-            ended.held = Some(Held::new(turn, ended.limit / RETRY_PART, || ()));
+            ended.held = Some(TimedTurn::new(turn, ended.limit / RETRY_PART, || ()));
         }
         ended.at = Instant::now();
         state.abandoned = Some(ended);

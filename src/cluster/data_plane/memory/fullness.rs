@@ -43,7 +43,7 @@ impl Fullness {
 
 /// The last report of another node.
 #[derive(Debug, Clone, Copy)]
-struct Heard {
+struct PeerFullness {
     report: Fullness,
     at: Instant,
     /// [`Used::written`] of this node at that time. Its changes since then happened there as well.
@@ -52,15 +52,15 @@ struct Heard {
     lag: u64,
 }
 
-impl Heard {
-    fn new(report: Fullness, here: i64, before: Option<&Heard>) -> Heard {
+impl PeerFullness {
+    fn new(report: Fullness, here: i64, before: Option<&PeerFullness>) -> PeerFullness {
         let lag = before
             .filter(|before| before.at.elapsed() < HEARD_LASTS)
             .map_or(0, |before| {
                 let freed = (before.here - here).max(0).cast_unsigned();
                 freed.saturating_sub(before.report.used.saturating_sub(report.used))
             });
-        Heard {
+        PeerFullness {
             report,
             at: Instant::now(),
             here,
@@ -85,7 +85,7 @@ pub(crate) struct Fullnesses {
     used: Used,
     guard: Guard,
     /// By node and [`Fullness::by_machine`].
-    heard: Arc<Mutex<BTreeMap<(NodeId, bool), Heard>>>,
+    heard: Arc<Mutex<BTreeMap<(NodeId, bool), PeerFullness>>>,
     acting: Arc<RwLock<()>>,
     /// The log says that `maxmemory` is reached, and not yet that there is room again.
     told: Arc<AtomicBool>,
@@ -162,7 +162,7 @@ impl Fullnesses {
     pub(crate) fn hear(&self, node: NodeId, report: Fullness) {
         let mut all = self.heard.lock();
         let key = (node, report.by_machine);
-        let heard = Heard::new(report, self.used.written(), all.get(&key));
+        let heard = PeerFullness::new(report, self.used.written(), all.get(&key));
         all.insert(key, heard);
     }
 
@@ -262,8 +262,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_report_that_crosses_a_deletion_leaves_the_room_that_it_has_made() {
-        let hear = |used, here, before: Option<Heard>| {
-            Heard::new(
+        let hear = |used, here, before: Option<PeerFullness>| {
+            PeerFullness::new(
                 Fullness {
                     used,
                     limit: 100,

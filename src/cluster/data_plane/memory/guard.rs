@@ -61,7 +61,7 @@ struct Inner {
     /// `u64::MAX`: unknown, so there is no limit.
     bound: AtomicU64,
     limit: AtomicU64,
-    seen: Mutex<Seen>,
+    seen: Mutex<LastMeasurement>,
     is_full: AtomicBool,
     /// Whether the policy allows to evict any key.
     evicts: AtomicBool,
@@ -75,7 +75,7 @@ impl Drop for Inner {
 
 /// State that is kept between measurements.
 #[derive(Debug, Default)]
-struct Seen {
+struct LastMeasurement {
     /// The largest size of all keys so far, with their copies, and the size of the process at that time.
     keys: u64,
     own: u64,
@@ -93,7 +93,7 @@ struct Full {
     least: u64,
 }
 
-impl Seen {
+impl LastMeasurement {
     /// The limit for the keys of each node, which take `used` bytes now, and `copies` more while slots move.
     fn judge(&mut self, room: Room, (used, copies): (u64, u64), nodes: u64, evicts: bool) -> u64 {
         let (reserve, nodes) = (reserve(room.limit), nodes.max(1));
@@ -241,7 +241,7 @@ mod tests {
     const MB: u64 = 1 << 20;
 
     /// Looks at a container of 512 MiB, of which 128 are to stay free. In MiB.
-    fn look(seen: &mut Seen, free: u64, own: u64, used: u64, evicts: bool) -> u64 {
+    fn look(seen: &mut LastMeasurement, free: u64, own: u64, used: u64, evicts: bool) -> u64 {
         let room = Room {
             limit: 512 * MB,
             free: free * MB,
@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn keys_grow_until_the_reserve_is_reached_and_again_when_there_is_more() {
-        let mut seen = Seen::default();
+        let mut seen = LastMeasurement::default();
         assert_eq!(reserve(512 * MB), 128 * MB);
         let mut look = |free, used| look(&mut seen, free, 512 - free, used, false);
         assert_eq!(look(328, 100), 200, "half of what is above the reserve");
@@ -266,7 +266,7 @@ mod tests {
     fn what_was_deleted_may_be_written_again_whether_the_process_shrinks_or_not() {
         // Just above the reserve, and below it.
         for free in [129, 120] {
-            let mut seen = Seen::default();
+            let mut seen = LastMeasurement::default();
             let mut look = |free, used| look(&mut seen, free, 512 - free, used, false);
             assert_eq!(look(free, 200), 200);
             assert_eq!(look(free, 180), 200, "the allocator has kept it");
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn where_keys_can_go_they_do_when_half_of_the_reserve_is_used() {
-        let mut seen = Seen::default();
+        let mut seen = LastMeasurement::default();
         let mut look = |free, used| look(&mut seen, free, 400, used, true);
         assert_eq!(look(127, 200), 200);
         assert_eq!(look(120, 150), 200, "what was deleted may be written again");
@@ -297,7 +297,7 @@ mod tests {
     #[test]
     fn copies_of_moving_keys_borrow_from_the_reserve() {
         for evicts in [false, true] {
-            let mut seen = Seen::default();
+            let mut seen = LastMeasurement::default();
             let mut look = |free: u64, copies: u64| {
                 let room = Room {
                     limit: 512 * MB,

@@ -28,7 +28,7 @@ use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt};
 use tokio::time::Instant;
 
-use crate::data_plane::commit::settling::withdraw;
+use crate::data_plane::commit::settlement::withdraw;
 use crate::data_plane::executor::planner::Planner;
 use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
@@ -46,19 +46,19 @@ const RECOVER: Duration = Duration::from_secs(1);
 
 /// What is known about an id. `Committed` and `Aborted` are final.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Known {
+pub enum RequestOutcome {
     Committed,
     Aborted,
     UnknownYet,
 }
 
-impl Known {
+impl RequestOutcome {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Known::Committed => "committed",
-            Known::Aborted => "aborted",
-            Known::UnknownYet => "unknown-yet",
+            RequestOutcome::Committed => "committed",
+            RequestOutcome::Aborted => "aborted",
+            RequestOutcome::UnknownYet => "unknown-yet",
         }
     }
 }
@@ -93,13 +93,13 @@ impl OutcomeLookup {
     ///
     /// # Errors
     /// A group could not be asked, so the outcome cannot be told.
-    pub async fn status_of(&self, id: TxnId) -> Result<Known> {
+    pub async fn status_of(&self, id: TxnId) -> Result<RequestOutcome> {
         self.find_out(id, Instant::now() + self.planner.request_timeout())
             .await
     }
 
     /// What is known about the id, without settling it, and the groups that did not answer.
-    pub async fn known_of(&self, id: TxnId) -> (Known, Vec<GroupId>) {
+    pub async fn known_of(&self, id: TxnId) -> (RequestOutcome, Vec<GroupId>) {
         let findings = self.look(id, self.executors(id), Instant::now() + LOOK).await;
         let silent = findings
             .iter()
@@ -108,18 +108,20 @@ impl OutcomeLookup {
     }
 
     /// Looks the outcome up until it is final or `limit` has passed.
-    pub async fn wait_for(&self, id: TxnId, limit: Duration) -> Known {
+    pub async fn wait_for(&self, id: TxnId, limit: Duration) -> RequestOutcome {
         let end = Instant::now() + limit;
         let mut pause = PAUSE_MIN;
         loop {
             let now = Instant::now();
             let look = end.max(now + LOOK).min(now + self.planner.request_timeout());
             // On an error, the next try may reach the groups that did not answer.
-            if let Ok(known @ (Known::Committed | Known::Aborted)) = self.find_out(id, look).await {
+            if let Ok(known @ (RequestOutcome::Committed | RequestOutcome::Aborted)) =
+                self.find_out(id, look).await
+            {
                 return known;
             }
             if Instant::now() >= end {
-                return Known::UnknownYet;
+                return RequestOutcome::UnknownYet;
             }
             tokio::time::sleep_until(end.min(Instant::now() + pause)).await;
             pause = (pause * 2).min(PAUSE_MAX);
@@ -128,17 +130,17 @@ impl OutcomeLookup {
 
     /// Settles the outcome at once, even if a group is still running the transaction. If it is staged, its
     /// participants determine the outcome; otherwise it is aborted, unless it was executed.
-    pub async fn resolve_now(&self, id: TxnId) -> Known {
+    pub async fn resolve_now(&self, id: TxnId) -> RequestOutcome {
         let deadline = Instant::now() + self.planner.request_timeout();
         let asked = self.executors(id);
         let mut known = self.settle_all(id, asked.clone(), true, deadline).await;
-        if known == Known::Aborted {
+        if known == RequestOutcome::Aborted {
             known = match self.unasked(id, &asked, deadline).await {
                 Ok(others) => self.settle_all(id, others, true, deadline).await,
-                Err(_) => Known::UnknownYet,
+                Err(_) => RequestOutcome::UnknownYet,
             };
         }
-        if known != Known::UnknownYet {
+        if known != RequestOutcome::UnknownYet {
             // Shards that have prepared it ask for the decision after a while. This makes them ask now.
             let request = PeerRequest::Recover(id);
             let shards = self.router.all_groups().into_iter();
@@ -161,8 +163,8 @@ impl OutcomeLookup {
                 return Some(false);
             }
             asked.extend(&groups);
-            if verdict(&self.look(id, groups.clone(), deadline).await) == Known::Committed
-                || self.settle(id, groups, true, deadline).await? == Known::Committed
+            if verdict(&self.look(id, groups.clone(), deadline).await) == RequestOutcome::Committed
+                || self.settle(id, groups, true, deadline).await? == RequestOutcome::Committed
             {
                 return Some(true);
             }
@@ -182,10 +184,10 @@ impl OutcomeLookup {
         }
     }
 
-    async fn find_out(&self, id: TxnId, deadline: Instant) -> Result<Known> {
+    async fn find_out(&self, id: TxnId, deadline: Instant) -> Result<RequestOutcome> {
         let asked = self.executors(id);
         match self.find_out_from(id, &asked, deadline).await? {
-            Known::Aborted => {
+            RequestOutcome::Aborted => {
                 let others = self.unasked(id, &asked, deadline).await?;
                 Ok(self.settle_all(id, others, false, deadline).await)
             }
@@ -205,10 +207,15 @@ impl OutcomeLookup {
         Ok(others)
     }
 
-    async fn find_out_from(&self, id: TxnId, groups: &[GroupId], deadline: Instant) -> Result<Known> {
+    async fn find_out_from(
+        &self,
+        id: TxnId,
+        groups: &[GroupId],
+        deadline: Instant,
+    ) -> Result<RequestOutcome> {
         let findings = self.look(id, groups.to_vec(), deadline).await;
         let known = verdict(&findings);
-        if known != Known::UnknownYet
+        if known != RequestOutcome::UnknownYet
             || findings
                 .values()
                 .any(|finding| *finding == Finding::TransactionRow)
@@ -244,28 +251,40 @@ impl OutcomeLookup {
     }
 
     /// Settles the id in `groups`: all that it can have reached, except those that have refused it already.
-    async fn settle_all(&self, id: TxnId, groups: Vec<GroupId>, now: bool, deadline: Instant) -> Known {
+    async fn settle_all(
+        &self,
+        id: TxnId,
+        groups: Vec<GroupId>,
+        now: bool,
+        deadline: Instant,
+    ) -> RequestOutcome {
         let settled = self.settle(id, groups, now, deadline).await;
-        settled.unwrap_or(Known::UnknownYet)
+        settled.unwrap_or(RequestOutcome::UnknownYet)
     }
 
     /// `None`: a group may still execute the request. Otherwise the outcome is unknown only if it is forgotten.
-    async fn settle(&self, id: TxnId, groups: Vec<GroupId>, now: bool, deadline: Instant) -> Option<Known> {
+    async fn settle(
+        &self,
+        id: TxnId,
+        groups: Vec<GroupId>,
+        now: bool,
+        deadline: Instant,
+    ) -> Option<RequestOutcome> {
         let mut open = groups;
         let mut forgotten = false;
         let mut pause = PAUSE_MIN;
         loop {
             let findings = ask_each(open.clone(), |group| self.settle_one(id, group, now, deadline)).await;
-            if verdict(&findings) == Known::Committed {
-                return Some(Known::Committed);
+            if verdict(&findings) == RequestOutcome::Committed {
+                return Some(RequestOutcome::Committed);
             }
             forgotten |= findings.values().any(|finding| *finding == Finding::Forgotten);
             open.retain(|group| !matches!(findings.get(group), Some(Finding::Refused | Finding::Forgotten)));
             if open.is_empty() {
                 return Some(if forgotten {
-                    Known::UnknownYet
+                    RequestOutcome::UnknownYet
                 } else {
-                    Known::Aborted
+                    RequestOutcome::Aborted
                 });
             }
             // A transaction that is running goes on, unless it is to be settled now.
@@ -333,13 +352,13 @@ async fn ask_each<F: Future<Output = Finding>>(
     findings
 }
 
-fn verdict(findings: &Findings) -> Known {
+fn verdict(findings: &Findings) -> RequestOutcome {
     if findings.values().any(|finding| *finding == Finding::Committed) {
-        Known::Committed
+        RequestOutcome::Committed
     } else if findings.values().all(|finding| *finding == Finding::Refused) {
-        Known::Aborted
+        RequestOutcome::Aborted
     } else {
-        Known::UnknownYet
+        RequestOutcome::UnknownYet
     }
 }
 

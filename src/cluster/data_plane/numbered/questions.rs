@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep_until};
 
-use super::outcome::{Known, LOOK, OutcomeLookup};
+use super::outcome::{LOOK, OutcomeLookup, RequestOutcome};
 use super::sessions::ClientSessions;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use quorate_base::{Error, GroupId, NodeId, RequestId, Result, SessionId, gateway_of};
@@ -68,7 +68,7 @@ pub struct Questions {
 impl Questions {
     /// # Errors
     /// Only for [`Question::Status`]: a group could not be asked.
-    pub async fn answer(&self, id: RequestId, asker: &Asker, question: Question) -> Result<Known> {
+    pub async fn answer(&self, id: RequestId, asker: &Asker, question: Question) -> Result<RequestOutcome> {
         let end = match question {
             Question::Wait(limit) => Instant::now() + limit,
             Question::Status | Question::Resolve => Instant::now() + self.lookup.planner.request_timeout(),
@@ -79,12 +79,14 @@ impl Questions {
             let known = combined(join_all(answers).await)?;
             // What settles has waited by itself.
             let waits = matches!(question, Question::Wait(_)) && candidates.iter().any(|one| !one.may_settle);
-            if known == Known::Committed || silence.is_none() && (known == Known::Aborted || !waits) {
+            if known == RequestOutcome::Committed
+                || silence.is_none() && (known == RequestOutcome::Aborted || !waits)
+            {
                 return Ok(known);
             }
             if Instant::now() >= end {
                 let error = silence.filter(|_| question == Question::Status);
-                return error.map_or(Ok(Known::UnknownYet), Err);
+                return error.map_or(Ok(RequestOutcome::UnknownYet), Err);
             }
             sleep_until(end.min(Instant::now() + PAUSE)).await;
         }
@@ -101,7 +103,7 @@ impl Questions {
         Candidate { id, may_settle }: Candidate,
         question: Question,
         end: Instant,
-    ) -> Result<Known> {
+    ) -> Result<RequestOutcome> {
         let lookup = &self.lookup;
         match question {
             _ if !may_settle => Ok(lookup.known_of(id).await.0),
@@ -191,15 +193,15 @@ fn choose(id: RequestId, is_gateways: bool, asker: &Asker, known: &SessionReport
 }
 
 /// The outcome of an id, from those of the requests that it may stand for.
-fn combined(answers: Vec<Result<Known>>) -> Result<Known> {
-    if answers.contains(&Ok(Known::Committed)) {
-        return Ok(Known::Committed);
+fn combined(answers: Vec<Result<RequestOutcome>>) -> Result<RequestOutcome> {
+    if answers.contains(&Ok(RequestOutcome::Committed)) {
+        return Ok(RequestOutcome::Committed);
     }
-    let all: Vec<Known> = answers.into_iter().collect::<Result<_>>()?;
-    Ok(if all.contains(&Known::UnknownYet) {
-        Known::UnknownYet
+    let all: Vec<RequestOutcome> = answers.into_iter().collect::<Result<_>>()?;
+    Ok(if all.contains(&RequestOutcome::UnknownYet) {
+        RequestOutcome::UnknownYet
     } else {
-        Known::Aborted
+        RequestOutcome::Aborted
     })
 }
 

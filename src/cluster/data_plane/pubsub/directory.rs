@@ -38,14 +38,14 @@ struct Peer {
     names: Option<BTreeMap<Name, u64>>,
     /// How many deliveries this node has not sent to the peer in full.
     left_out: u64,
-    told: Told,
+    told: AnnouncedSubscriptions,
     /// Held during an announcement to the peer.
     turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// What a peer knows of this node's subscriptions.
 #[derive(Debug, Default)]
-struct Told {
+struct AnnouncedSubscriptions {
     knows: Knows,
     /// The version at which it was last set to [`Knows::Nothing`].
     reset_at: u64,
@@ -165,7 +165,7 @@ impl State {
     }
 
     /// Lets the next announcement to a node have all names.
-    fn reset(&mut self, node: NodeId) -> &mut Told {
+    fn reset(&mut self, node: NodeId) -> &mut AnnouncedSubscriptions {
         self.directory.version += 1;
         let told = &mut self.directory.peers.entry(node).or_default().told;
         if told.knows != Knows::Nothing {

@@ -42,11 +42,11 @@ pub(crate) async fn run(pubsub: PubSub, router: Router, group: Group) {
 /// clone.
 #[derive(Clone, Default)]
 pub(crate) struct Missed {
-    inner: Arc<Waiting>,
+    inner: Arc<PendingMisses>,
 }
 
 #[derive(Default)]
-struct Waiting {
+struct PendingMisses {
     missed: Mutex<Misses>,
     some: Notify,
 }

@@ -5,7 +5,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::HEADER_BYTES;
 use super::opcodes::{ADD, ADDQ, GATK, GATKQ, GETK, GETKQ, REPLACE, REPLACEQ, TOUCH};
 use super::parse::{SHORT_BODY, WRONG_LENGTHS};
-use crate::memcached::replies::{self, Found, item, number, tally, word, wrong};
+use crate::memcached::replies::{self, FetchedItem, item, number, tally, word, wrong};
 use crate::memcached::request::{
     self, AUTH_FAILURE, DELAYED_FLUSH, Form, Frame, OUT_OF_MEMORY, Request, TOO_LARGE, UNAUTHENTICATED,
     UNKNOWN_COMMAND, VERSION,
@@ -203,7 +203,7 @@ impl Encoder<'_> {
     }
 
     /// The answer to a command that reads an item.
-    fn item(&mut self, frame: Frame, keys: &[Bytes], found: Option<Found<'_>>) -> Said {
+    fn item(&mut self, frame: Frame, keys: &[Bytes], found: Option<FetchedItem<'_>>) -> Said {
         let key: &[u8] = match (frame.opcode, keys) {
             (GETK | GETKQ | GATK | GATKQ, [key, ..]) => key,
             _ => b"",

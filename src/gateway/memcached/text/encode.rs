@@ -4,7 +4,7 @@ use std::fmt::Write;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::memcached::replies::{Found, GET, TOUCH, failed_touch, item, number, tally, word, wrong};
+use crate::memcached::replies::{FetchedItem, GET, TOUCH, failed_touch, item, number, tally, word, wrong};
 use crate::memcached::request::{Counted, Echo, Form, Kind, Meta, Request, TOO_LARGE, VERSION};
 use crate::memcached::stats::{Counter, Stats};
 use quorate_base::Reply;
@@ -101,7 +101,7 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn value(&mut self, key: &Bytes, found: Option<Found<'_>>, cas: bool) {
+    fn value(&mut self, key: &Bytes, found: Option<FetchedItem<'_>>, cas: bool) {
         let Some(found) = found else { return };
         self.out.put_slice(b"VALUE ");
         self.out.put_slice(key);
@@ -121,7 +121,7 @@ impl Encoder<'_> {
 
     fn debug(&mut self, key: &Bytes, reply: &Reply) -> Result<(), String> {
         self.stats.count(Counter::CmdMeta);
-        match Found::of(reply)? {
+        match FetchedItem::of(reply)? {
             None => self.line("EN"),
             Some(found) => {
                 self.out.put_slice(b"ME ");
@@ -141,7 +141,7 @@ impl Encoder<'_> {
         let start = self.out.len();
         let nominal = match &meta.kind {
             Kind::Get(_) => {
-                let found = Found::of(reply)?;
+                let found = FetchedItem::of(reply)?;
                 self.stats.count(Counter::CmdGet);
                 self.stats
                     .found(found.is_some(), Counter::GetHits, Counter::GetMisses);
@@ -168,7 +168,7 @@ impl Encoder<'_> {
             }
             Kind::Arithmetic { decr } => match number(self.stats, reply, *decr)? {
                 Ok(number) => {
-                    let found = Found {
+                    let found = FetchedItem {
                         data: number.text,
                         flags: 0,
                         cas: number.cas,
@@ -220,7 +220,7 @@ impl Encoder<'_> {
     }
 
     /// Writes an item with all flags that the client has asked for.
-    fn hit(&mut self, meta: &Meta, found: &Found<'_>) {
+    fn hit(&mut self, meta: &Meta, found: &FetchedItem<'_>) {
         if meta.value {
             self.put(format_args!("VA {}", found.data.len()));
         } else {

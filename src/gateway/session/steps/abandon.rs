@@ -17,22 +17,22 @@ use bytes::Bytes;
 
 use super::cut::Kind;
 use super::run::{ABORTS_MAX, gone};
-use super::{Ending, Steps};
+use super::{StepOutcome, Steps};
 use crate::session::requests::Session;
 use quorate_base::{Mutant, RequestId, mutant};
 use quorate_cluster::{Context, Execution, Node};
 use quorate_machine::Command;
 use quorate_machine::commands::{self, Loan, LoanStep, step_loan_id};
 
-fn undecided() -> Ending {
-    Ending::Elsewhere("TRYAGAIN a group doesn't say whether it has executed the step".into())
+fn undecided() -> StepOutcome {
+    StepOutcome::Elsewhere("TRYAGAIN a group doesn't say whether it has executed the step".into())
 }
 
 /// Returns whether the request has committed. If not, it never will.
 ///
 /// A group that has long had no leader is left out, or else its outage would stop the client's writes to all others. By now each node has
 /// stopped sending the request there, so it is either in that group's log, ahead of all later writes, or nowhere.
-async fn rule_out(node: &Node, id: RequestId) -> Result<bool, Ending> {
+async fn rule_out(node: &Node, id: RequestId) -> Result<bool, StepOutcome> {
     let skipped = node.groups_out_of_service();
     node.lookup().rule_out(id, &skipped).await.ok_or_else(undecided)
 }
@@ -65,7 +65,12 @@ fn undoing(node: &Node, step: RequestId, popped: BTreeMap<Bytes, Vec<Loan>>) -> 
 }
 
 /// Runs the commands once, under the first number behind the step's that isn't aborted.
-async fn put_back(node: &Node, step: RequestId, below: u64, commands: Vec<Command>) -> Result<(), Ending> {
+async fn put_back(
+    node: &Node,
+    step: RequestId,
+    below: u64,
+    commands: Vec<Command>,
+) -> Result<(), StepOutcome> {
     let mut last = None;
     for next in 1..=ABORTS_MAX as u64 {
         let id = RequestId {
@@ -87,14 +92,14 @@ async fn put_back(node: &Node, step: RequestId, below: u64, commands: Vec<Comman
     tracing::warn!(
         "a client has given up before it got the elements that it had popped, and they cannot be put back: {why}"
     );
-    Err(Ending::Fail(why))
+    Err(StepOutcome::Fail(why))
 }
 
 impl Session {
-    pub(super) async fn abandon(mut self, steps: &mut Steps) -> io::Result<(Session, Ending)> {
+    pub(super) async fn abandon(mut self, steps: &mut Steps) -> io::Result<(Session, StepOutcome)> {
         match self.settle(steps).await {
             Ok(true) => {}
-            Ok(false) => return Ok((self, Ending::End)),
+            Ok(false) => return Ok((self, StepOutcome::End)),
             Err(ending) => return Ok((self, ending)),
         }
         // The step has committed, so this copy only gets its replies.
@@ -103,21 +108,21 @@ impl Session {
         session.replies.out.forget();
         // No reply is sent, so nothing may be confirmed.
         session.replies.step = None;
-        if !matches!(ending, Ending::Done(_)) {
+        if !matches!(ending, StepOutcome::Done(_)) {
             return Ok((session, ending));
         }
         let popped = session.replies.unwanted.take().unwrap_or_default();
         let commands = undoing(&session.node, steps.id, popped);
         if commands.is_empty() || mutant::is(Mutant::AbandonedPopKept) {
-            return Ok((session, Ending::End));
+            return Ok((session, StepOutcome::End));
         }
         let returning = put_back(&session.node, steps.recorded_id, steps.id.seq, commands);
         let ending = steps.attend(&session.node, returning).await?.err();
-        Ok((session, ending.unwrap_or(Ending::End)))
+        Ok((session, ending.unwrap_or(StepOutcome::End)))
     }
 
     /// Returns whether the step has committed, and may have popped elements that its client was waiting for.
-    async fn settle(&mut self, steps: &mut Steps) -> Result<bool, Ending> {
+    async fn settle(&mut self, steps: &mut Steps) -> Result<bool, StepOutcome> {
         // No node may ever have room for so large a step, and all later writes of its client are waiting. It is no pop, since those are small.
         let (kind, count) = if steps.unconsumed.has_overflowed {
             (Kind::Once, 0)
@@ -132,7 +137,7 @@ impl Session {
         }
         match self.number_step(steps, count).await {
             // The first step of a session never writes.
-            Err(Ending::Done(_)) => return Ok(false),
+            Err(StepOutcome::Done(_)) => return Ok(false),
             numbered => numbered?,
         }
         let has_committed = steps

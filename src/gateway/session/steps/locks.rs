@@ -6,7 +6,7 @@ use std::io;
 use bytes::Bytes;
 
 use super::cut::{Kind, is};
-use super::{Ending, Steps};
+use super::{StepOutcome, Steps};
 use crate::session::numbered;
 use crate::session::requests::Session;
 use quorate_base::{Mutant, mutant};
@@ -23,17 +23,17 @@ impl Session {
         steps: &mut Steps,
         kind: Kind,
         count: usize,
-    ) -> Result<bool, Ending> {
+    ) -> Result<bool, StepOutcome> {
         let requests = &steps.unconsumed.requests()[steps.state.queued..][..count];
         let takes = requests.iter().any(|request| locks_for_session(request));
         // The step's number doesn't tell whether such a command has run.
         let has_own_number = |request: &Vec<Bytes>| numbered::called(request).is_some_and(locks_for_session);
         let is_called = requests.iter().any(has_own_number);
         let instead = match () {
-            () if steps.state.holds_locks => Ending::End,
+            () if steps.state.holds_locks => StepOutcome::End,
             () if is_called => return Ok(true),
             // The earlier node may release whatever is taken under this number, so the lock is taken under the next one.
-            () if takes && !mutant::is(Mutant::CopyKeepsLock) => Ending::Done(0),
+            () if takes && !mutant::is(Mutant::CopyKeepsLock) => StepOutcome::Done(0),
             () => return Ok(false),
         };
         if kind == Kind::Repeatable || steps.fence(&self.node).await? {

@@ -57,7 +57,7 @@ const FIRST_NUMBER: u64 = 1;
 const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP, BEHIND or ABANDON with bytes";
 
 /// How a step ends.
-enum Ending {
+enum StepOutcome {
     /// So many requests are answered. With none, the next step tries again.
     Done(usize),
     /// The library sees the end of its connection.
@@ -158,7 +158,7 @@ impl Session {
                     self.go_on_refusing(&mut steps);
                     Ok(())
                 }
-                _ => Err(Ending::Fail(MALFORMED.into())),
+                _ => Err(StepOutcome::Fail(MALFORMED.into())),
             };
             let ending;
             (self, ending) = match taken {
@@ -226,18 +226,18 @@ impl Session {
         steps: &mut Steps,
         number: [&Bytes; 3],
         state: &Bytes,
-    ) -> Result<(), Ending> {
+    ) -> Result<(), StepOutcome> {
         let number = clients_number(&self.node, "RESUME", &number.map(Bytes::clone));
         let (Ok((id, _)), Some(state)) = (number, State::decode(state)) else {
-            return Err(Ending::Fail(
+            return Err(StepOutcome::Fail(
                 "RESUME needs a random session in hex, a number, and the state of the last DONE".into(),
             ));
         };
         for request in &state.setters {
             if let Reply::Error(why) = self.reply_to(request, Instant::now()).await {
                 return Err(match self.order.error {
-                    Some(_) => Ending::Elsewhere(why),
-                    None => Ending::Fail(format!("the connection can't be restored: {why}")),
+                    Some(_) => StepOutcome::Elsewhere(why),
+                    None => StepOutcome::Fail(format!("the connection can't be restored: {why}")),
                 });
             }
         }
@@ -248,12 +248,12 @@ impl Session {
         Ok(())
     }
 
-    fn take_bytes(&mut self, steps: &mut Steps, bytes: &[u8]) -> Result<(), Ending> {
+    fn take_bytes(&mut self, steps: &mut Steps, bytes: &[u8]) -> Result<(), StepOutcome> {
         self.take_receipt(steps);
         steps.unconsumed.add(bytes, &self.shared.large);
         // A stranger's login may be followed by one piece of other requests.
         if self.overreaches(steps.unconsumed.bytes() - bytes.len()) {
-            return Err(Ending::Fail(
+            return Err(StepOutcome::Fail(
                 "NOAUTH log in before you send large requests".into(),
             ));
         }
@@ -261,21 +261,21 @@ impl Session {
     }
 
     /// Turns the output of a step into frames. Returns whether the connection goes on.
-    fn end_step(&mut self, steps: &mut Steps, ending: Ending) -> bool {
+    fn end_step(&mut self, steps: &mut Steps, ending: StepOutcome) -> bool {
         let last = match ending {
-            Ending::Done(answered) if !self.replies.is_closing() => {
+            StepOutcome::Done(answered) if !self.replies.is_closing() => {
                 self.frame_replies(steps, answered);
                 return true;
             }
-            Ending::Done(_) | Ending::End => {
+            StepOutcome::Done(_) | StepOutcome::End => {
                 self.confirm_when_sent();
                 header("END", self.replies.out.unwritten())
             }
-            Ending::Elsewhere(why) => {
+            StepOutcome::Elsewhere(why) => {
                 self.replies.out.forget();
                 format!("-{}\r\n", why.replace(['\r', '\n'], " "))
             }
-            Ending::Fail(why) => {
+            StepOutcome::Fail(why) => {
                 self.replies.out.forget();
                 header("FAIL", why.len()) + &why
             }

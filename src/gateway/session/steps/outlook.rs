@@ -11,7 +11,7 @@
 use bytes::Bytes;
 
 use super::cut::Kind;
-use super::{Ending, Steps};
+use super::{StepOutcome, Steps};
 use crate::session::requests::Session;
 use quorate_base::{Mutant, mutant};
 use quorate_cluster::Node;
@@ -34,10 +34,10 @@ impl Steps {
         node: &Node,
         kind: Kind,
         count: usize,
-    ) -> Result<(), Ending> {
+    ) -> Result<(), StepOutcome> {
         let is_known = self.state.announced == self.id.seq || mutant::is(Mutant::PartUnannounced);
         if !is_known && self.takes_part(kind, count) && Box::pin(self.fence(node)).await? {
-            return Err(Ending::Done(0));
+            return Err(StepOutcome::Done(0));
         }
         Ok(())
     }

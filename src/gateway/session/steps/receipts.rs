@@ -16,7 +16,7 @@ use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, sleep};
 
-use super::{Ending, Steps, header};
+use super::{StepOutcome, Steps, header};
 use crate::session::replies::StepLoans;
 use crate::session::requests::Session;
 use crate::session::waiting::Waited;
@@ -135,9 +135,9 @@ impl Session {
     }
 
     /// Delays an `END` until the confirmations are logged, since the client then forgets its state.
-    pub(super) async fn log_receipts(&mut self, steps: &mut Steps, ending: &Ending) {
-        let is_end =
-            matches!(ending, Ending::End) || matches!(ending, Ending::Done(_)) && self.replies.is_closing();
+    pub(super) async fn log_receipts(&mut self, steps: &mut Steps, ending: &StepOutcome) {
+        let is_end = matches!(ending, StepOutcome::End)
+            || matches!(ending, StepOutcome::Done(_)) && self.replies.is_closing();
         if !is_end {
             return;
         }

@@ -10,7 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
-use super::{Ending, FIRST_NUMBER, Steps, header};
+use super::{FIRST_NUMBER, StepOutcome, Steps, header};
 use crate::access::doors::Refused;
 use crate::catalogue::table;
 use crate::session::requests::Session;
@@ -19,7 +19,7 @@ use crate::session::waiting::{Waited, Waiter, Woken};
 use crate::shared::gives_client_id;
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Error, Mutant, Reply, mutant};
-use quorate_cluster::{Known, Node, status};
+use quorate_cluster::{Node, RequestOutcome, status};
 use quorate_host::elsewhere;
 use quorate_machine::gateway_commands::Effect;
 
@@ -29,8 +29,8 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 pub(super) const ABORTS_MAX: usize = 10;
 const ABORT_PAUSE: Duration = Duration::from_millis(20);
 
-pub(super) fn gone() -> Ending {
-    Ending::Elsewhere("TRYAGAIN the node is closing this connection".into())
+pub(super) fn gone() -> StepOutcome {
+    StepOutcome::Elsewhere("TRYAGAIN the node is closing this connection".into())
 }
 
 /// The id in `CLIENT UNBLOCK id`, `CLIENT KILL ID id` or `CLIENT TRACKING … REDIRECT id`.
@@ -51,13 +51,14 @@ fn named_client(request: &[Bytes]) -> Option<u64> {
 
 impl Steps {
     /// The kind of the open step, and how many requests it takes behind those that are answered already.
-    pub(super) fn cut(&mut self) -> Result<(Kind, usize), Ending> {
+    pub(super) fn cut(&mut self) -> Result<(Kind, usize), StepOutcome> {
         if self.unconsumed.has_overflowed {
             let why = "TRYAGAIN the large requests of this node's clients take too much memory";
-            return Err(Ending::Elsewhere(why.into()));
+            return Err(StepOutcome::Elsewhere(why.into()));
         }
         let rest = self.unconsumed.requests().get(self.state.queued..);
-        let rest = rest.ok_or_else(|| Ending::Fail("the step lacks bytes that were not consumed".into()))?;
+        let rest =
+            rest.ok_or_else(|| StepOutcome::Fail("the step lacks bytes that were not consumed".into()))?;
         Ok(cut(rest, &self.state))
     }
 
@@ -92,24 +93,24 @@ impl Steps {
     }
 
     /// Makes sure that no earlier copy of this step ever commits. Returns false if one has.
-    pub(super) async fn fence(&mut self, node: &Node) -> Result<bool, Ending> {
+    pub(super) async fn fence(&mut self, node: &Node) -> Result<bool, StepOutcome> {
         if !self.may_be_copy {
             return Ok(true);
         }
         match self.attend(node, node.lookup().status_of(self.recorded_id)).await {
-            Ok(Ok(Known::Aborted)) => Ok(true),
-            Ok(Ok(Known::Committed)) => Ok(false),
-            Ok(Ok(Known::UnknownYet)) => Err(Ending::Elsewhere(
+            Ok(Ok(RequestOutcome::Aborted)) => Ok(true),
+            Ok(Ok(RequestOutcome::Committed)) => Ok(false),
+            Ok(Ok(RequestOutcome::UnknownYet)) => Err(StepOutcome::Elsewhere(
                 "TRYAGAIN an earlier copy of the step is undecided".into(),
             )),
-            Ok(Err(error)) => Err(Ending::Elsewhere(error.to_string())),
+            Ok(Err(error)) => Err(StepOutcome::Elsewhere(error.to_string())),
             Err(_) => Err(gone()),
         }
     }
 }
 
 impl Session {
-    pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, Ending)> {
+    pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, StepOutcome)> {
         let (kind, count) = match steps.cut() {
             Ok(cut) => cut,
             Err(ending) => return Ok((self, ending)),
@@ -135,12 +136,12 @@ impl Session {
             && let Some(error) = steps.unconsumed.malformed.take()
         {
             self.reply(&Reply::err(error));
-            return Ok((self, Ending::End));
+            return Ok((self, StepOutcome::End));
         }
         self.spread_scripts(steps, &requests).await?;
         self.leases.holder = Some(steps.id);
         let (mut session, ending) = self.run_cut(steps, kind, to_queue, requests).await?;
-        if matches!(ending, Ending::Done(1..)) {
+        if matches!(ending, StepOutcome::Done(1..)) {
             session.review_locks(steps).await?;
         }
         if has_lost_locks || steps.missed.ends_after_watch && !session.transaction.has_watched() {
@@ -150,7 +151,7 @@ impl Session {
     }
 
     /// Numbers a step, and ends it if it can't run as it is. Returns whether a failover has cost the connection a lock.
-    async fn check_step(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<bool, Ending> {
+    async fn check_step(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<bool, StepOutcome> {
         // The client may have run such a command at the next node, and later ones. No number keeps this copy from undoing those.
         let changes_server = |request: &Vec<Bytes>| table::effect(request) != Effect::Ordinary;
         if steps.is_unwanted
@@ -164,7 +165,7 @@ impl Session {
             // A refusal that closes the connection inside a numbered step would send the client to the next node, without the reason.
             if self.state.login.is_shut_out && !steps.may_be_copy {
                 self.reply(&Refused::Protected.reply());
-                return Err(Ending::End);
+                return Err(StepOutcome::End);
             }
             self.number_step(steps, count).await?;
         }
@@ -183,7 +184,12 @@ impl Session {
     }
 
     /// Ends the connection if its library relies on a script that a failover has lost. A step that has committed gets its replies first.
-    async fn check_scripts(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+    async fn check_scripts(
+        &mut self,
+        steps: &mut Steps,
+        kind: Kind,
+        count: usize,
+    ) -> Result<(), StepOutcome> {
         if !self.needs_lost_script(steps, count).await? {
             return Ok(());
         }
@@ -192,13 +198,13 @@ impl Session {
             self.transaction.lose_watch();
             steps.missed.ends_after_watch = true;
         } else if kind == Kind::Repeatable || steps.fence(&self.node).await? {
-            return Err(Ending::End);
+            return Err(StepOutcome::End);
         }
         Ok(())
     }
 
     /// A proxy spreads an application's connections, but only a client's own node knows its id. So the step moves on to that node.
-    fn leave_for_client(&self, requests: &[Vec<Bytes>], kind: Kind) -> Option<Ending> {
+    fn leave_for_client(&self, requests: &[Vec<Bytes>], kind: Kind) -> Option<StepOutcome> {
         self.client.proxy()?;
         let id = requests.iter().find_map(|request| named_client(request))?;
         let is_free =
@@ -209,21 +215,21 @@ impl Session {
             .into_iter()
             .find(|&node| node != self.node.id() && gives_client_id(node, id));
         let owner = owner.filter(|_| is_free && kind == Kind::Repeatable && !self.state.login.is_stranger)?;
-        Some(Ending::Elsewhere(format!(
+        Some(StepOutcome::Elsewhere(format!(
             "TRYAGAIN client {id} is at node {owner}"
         )))
     }
 
     /// Finds the number under which the cluster records a step of `count` requests that may write.
-    pub(super) async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), Ending> {
+    pub(super) async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), StepOutcome> {
         let (sessions, elsewhere) = (self.node.sessions(), |error: Error| {
-            Ending::Elsewhere(error.to_string())
+            StepOutcome::Elsewhere(error.to_string())
         });
         if steps.id.seq == FIRST_NUMBER {
             let is_inherited = sessions.is_inherited(steps.id).await.map_err(elsewhere)?;
             if !is_inherited && !mutant::is(Mutant::FirstStepWrites) {
                 // An earlier connection may have left a copy at a node that hangs. It does nothing either, whenever it is read.
-                return Err(Ending::Done(0));
+                return Err(StepOutcome::Done(0));
             }
             steps.has_all_writes = !is_inherited;
         }
@@ -246,7 +252,7 @@ impl Session {
     }
 
     /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` or `COMMIT` is among them.
-    fn refuse_step(&mut self, steps: &mut Steps, error: &Error, count: usize) -> Ending {
+    fn refuse_step(&mut self, steps: &mut Steps, error: &Error, count: usize) -> StepOutcome {
         let requests = &steps.unconsumed.requests()[steps.state.queued..][..count];
         if requests.iter().any(|request| is(request, "exec")) {
             self.transaction.discard();
@@ -259,7 +265,7 @@ impl Session {
         for _ in 0..count {
             self.reply(&reply);
         }
-        Ending::Done(count)
+        StepOutcome::Done(count)
     }
 
     /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
@@ -269,7 +275,7 @@ impl Session {
         kind: Kind,
         to_queue: Vec<Vec<Bytes>>,
         requests: Requests,
-    ) -> io::Result<(Session, Ending)> {
+    ) -> io::Result<(Session, StepOutcome)> {
         let count = requests.len();
         let (node, number) = (self.node.clone(), (steps.recorded_id, steps.id.seq));
         let is_numbered = self.takes_number(kind);
@@ -314,7 +320,7 @@ impl Session {
         let is_cut_short = self.order.number.take().is_some() && self.replies.is_closing();
         let ending = match self.order.error.take() {
             _ if is_cut_short || self.client.is_killed() && answered < count => gone(),
-            None => Ending::Done(answered),
+            None => StepOutcome::Done(answered),
             Some(error) => Box::pin(self.after_error(steps, kind, answered, error)).await,
         };
         Ok((self, ending))
@@ -330,17 +336,17 @@ impl Session {
     }
 
     /// Ends a step that can't run here as its earlier copies did.
-    async fn check_copy(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), Ending> {
+    async fn check_copy(&mut self, steps: &mut Steps, kind: Kind, count: usize) -> Result<(), StepOutcome> {
         let requests = &steps.unconsumed.requests()[..steps.state.queued + count];
         if requests.iter().any(|request| is(request, "shutdown")) {
-            return Err(Ending::Fail(
+            return Err(StepOutcome::Fail(
                 "SHUTDOWN is not repeated, since it could stop another node".into(),
             ));
         }
         let instead = if steps.state.is_bound {
-            Ending::End
+            StepOutcome::End
         } else {
-            Ending::Done(0)
+            StepOutcome::Done(0)
         };
         if kind == Kind::Repeatable {
             return if steps.state.is_bound {
@@ -355,10 +361,10 @@ impl Session {
             .find_map(|request| doors.check(users, login, request).err());
         match refused {
             None if !steps.state.is_bound => Ok(()),
-            Some(refused) if refused.is_temporary() => Err(Ending::Elsewhere("CLUSTERDOWN this node can't check the user's rights now".into())),
-            _ if login.is_stranger => Err(Ending::Fail("NOAUTH Authentication required.".into())),
+            Some(refused) if refused.is_temporary() => Err(StepOutcome::Elsewhere("CLUSTERDOWN this node can't check the user's rights now".into())),
+            _ if login.is_stranger => Err(StepOutcome::Fail("NOAUTH Authentication required.".into())),
             _ if steps.fence(&self.node).await? => Err(instead),
-            _ => Err(Ending::Fail("the step was committed, but its replies can't be given to a subscriber, or to a user that may not run all of it".into())),
+            _ => Err(StepOutcome::Fail("the step was committed, but its replies can't be given to a subscriber, or to a user that may not run all of it".into())),
         }
     }
 
@@ -429,7 +435,13 @@ impl Session {
     }
 
     /// Hides an error from the library if another try may succeed.
-    async fn after_error(&mut self, steps: &mut Steps, kind: Kind, answered: usize, error: Error) -> Ending {
+    async fn after_error(
+        &mut self,
+        steps: &mut Steps,
+        kind: Kind,
+        answered: usize,
+        error: Error,
+    ) -> StepOutcome {
         let is_temporary = matches!(
             error,
             Error::Retry(_) | Error::Again(_) | Error::Aborted(_) | Error::RolledBack(_)
@@ -438,15 +450,15 @@ impl Session {
             || matches!(error, Error::Unavailable(_))
             || is_temporary && kind == Kind::Repeatable
         {
-            return Ending::Elsewhere(error.to_string());
+            return StepOutcome::Elsewhere(error.to_string());
         }
         if kind == Kind::Repeatable {
-            return Ending::Done(answered);
+            return StepOutcome::Done(answered);
         }
         match steps.fence(&self.node).await {
             Ok(true) => {}
             // The next copy finds the record.
-            Ok(false) => return Ending::Elsewhere(error.to_string()),
+            Ok(false) => return StepOutcome::Elsewhere(error.to_string()),
             Err(ending) => return ending,
         }
         if is_temporary && steps.state.aborts < ABORTS_MAX {
@@ -456,9 +468,9 @@ impl Session {
             // The error should concern only the command that causes it.
             steps.state.apart = answered;
         } else {
-            return Ending::Done(answered);
+            return StepOutcome::Done(answered);
         }
         self.roll_back(&steps.state);
-        Ending::Done(0)
+        StepOutcome::Done(0)
     }
 }

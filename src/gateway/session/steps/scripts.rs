@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::cut::is;
 use super::run::gone;
 use super::state::State;
-use super::{Ending, Steps};
+use super::{StepOutcome, Steps};
 use crate::catalogue::errors::text;
 use crate::session::requests::Session;
 use crate::session::socket::Requests;
@@ -98,7 +98,11 @@ impl Session {
     }
 
     /// Whether a step of `count` requests, with its open transaction, calls a script that was sent before the failover and that no node has.
-    pub(super) async fn needs_lost_script(&self, steps: &mut Steps, count: usize) -> Result<bool, Ending> {
+    pub(super) async fn needs_lost_script(
+        &self,
+        steps: &mut Steps,
+        count: usize,
+    ) -> Result<bool, StepOutcome> {
         let (node, inherited) = (&self.node, &steps.state.scripts[..steps.missed.inherited]);
         // The queued requests were looked at when they came, unless that was at another node.
         let first = if steps.may_be_copy { 0 } else { steps.state.queued };

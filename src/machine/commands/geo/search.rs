@@ -128,7 +128,7 @@ enum Form {
     Radius { may_store: bool },
 }
 
-struct Found {
+struct GeoMatch {
     member: Bytes,
     point: Point,
     distance: f64,
@@ -257,7 +257,7 @@ impl Search {
         }
     }
 
-    fn found(&self, value: ValueRef<'_>, center: Point) -> Vec<Found> {
+    fn found(&self, value: ValueRef<'_>, center: Point) -> Vec<GeoMatch> {
         let (Some(by), enough) = (&self.by, self.count.filter(|_| self.any)) else {
             return Vec::new();
         };
@@ -269,7 +269,7 @@ impl Search {
                     continue;
                 };
                 let member = member.to_bytes();
-                found.push(Found {
+                found.push(GeoMatch {
                     member,
                     point,
                     distance,
@@ -283,7 +283,7 @@ impl Search {
         found
     }
 
-    fn sorted(&self, mut found: Vec<Found>) -> Vec<Found> {
+    fn sorted(&self, mut found: Vec<GeoMatch>) -> Vec<GeoMatch> {
         let order = match self.order {
             Order::None if self.count.is_some() && !self.any => Order::Nearest,
             order => order,
@@ -297,7 +297,7 @@ impl Search {
         found
     }
 
-    fn reply(&self, found: Found) -> Reply {
+    fn reply(&self, found: GeoMatch) -> Reply {
         let member = Reply::Bulk(found.member);
         let mut parts = vec![member];
         if self.with_distance {
@@ -336,7 +336,7 @@ impl Search {
 }
 
 /// Stores the members with their scores, or with their distances in `unit`.
-fn store(view: View<'_, '_>, to: &Bytes, found: &[Found], unit: Option<f64>) -> Done {
+fn store(view: View<'_, '_>, to: &Bytes, found: &[GeoMatch], unit: Option<f64>) -> Done {
     view.claim(
         to,
         size_of_new(

@@ -22,8 +22,8 @@ const STAMP_MAX: u32 = (1 << STAMP_BITS) - 1;
 /// The number of the value that the key currently holds.
 pub(crate) fn current(view: &Overlay<'_>, key: &[u8], item: &Item) -> u64 {
     let version = view.version(key);
-    if item.told >> STAMP_BITS == version {
-        item.told
+    if item.issued_cas >> STAMP_BITS == version {
+        item.issued_cas
     } else {
         version << STAMP_BITS
     }
@@ -33,31 +33,31 @@ pub(crate) fn current(view: &Overlay<'_>, key: &[u8], item: &Item) -> u64 {
 ///
 /// # Errors
 /// Too many numbers were returned within this log entry. Nothing is written.
-pub(crate) fn put_and_tell(view: View<'_, '_>, key: &Bytes, mut item: Item) -> Result<u64, Reply> {
-    item.told = 0;
+pub(crate) fn store_and_issue_cas(view: View<'_, '_>, key: &Bytes, mut item: Item) -> Result<u64, Reply> {
+    item.issued_cas = 0;
     if let (Some(entry), Some(stamp)) = (view.entry(), view.stamp()) {
         if stamp > STAMP_MAX {
             return Err(Reply::err(
                 "TRYAGAIN too many unique numbers are asked for at once",
             ));
         }
-        item.told = entry << STAMP_BITS | u64::from(stamp);
+        item.issued_cas = entry << STAMP_BITS | u64::from(stamp);
     }
-    let told = item.told;
-    item.put_as_told(view, key);
-    Ok(told)
+    let issued_cas = item.issued_cas;
+    item.put_with_issued_cas(view, key);
+    Ok(issued_cas)
 }
 
 /// The number of an item that the command doesn't change. If the current log entry has changed the item, the number is
 /// stored with it.
 ///
 /// # Errors
-/// Those of [`put_and_tell`].
+/// Those of [`store_and_issue_cas`].
 pub(crate) fn tell(view: View<'_, '_>, key: &Bytes, item: &Item) -> Result<u64, Reply> {
     let known = current(view, key, item);
     let here = view.entry().is_some_and(|entry| entry == view.version(key));
     if here && known & u64::from(STAMP_MAX) == 0 {
-        return put_and_tell(view, key, item.clone());
+        return store_and_issue_cas(view, key, item.clone());
     }
     Ok(known)
 }

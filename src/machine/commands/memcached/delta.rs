@@ -69,7 +69,7 @@ impl Delta {
     fn put(&self, view: View<'_, '_>, item: Item, number: u64, before: i64) -> Done {
         let after = ttl(item.expires, view.now());
         let cas = if self.tell {
-            cas::put_and_tell(view, &self.key, item)?
+            cas::store_and_issue_cas(view, &self.key, item)?
         } else {
             item.put(view, &self.key);
             0

@@ -98,7 +98,7 @@ impl Look {
 
     fn put(&self, view: View<'_, '_>, item: Item) -> Result<u64, Reply> {
         if self.cas {
-            return cas::put_and_tell(view, &self.key, item);
+            return cas::store_and_issue_cas(view, &self.key, item);
         }
         item.put(view, &self.key);
         Ok(0)

@@ -232,7 +232,7 @@ struct Item {
     flags: u32,
     stale: bool,
     won: bool,
-    told: u64,
+    issued_cas: u64,
     expires: Option<Millis>,
 }
 
@@ -243,7 +243,7 @@ impl Item {
             flags,
             stale: false,
             won: false,
-            told: 0,
+            issued_cas: 0,
             expires,
         }
     }
@@ -257,8 +257,8 @@ impl Item {
         let Some(data) = value.as_str() else {
             return Err(wrong_type(value));
         };
-        let (flags, stale, won, told) = match value.whole() {
-            Some(Value::Flagged(flagged)) => (flagged.flags, flagged.stale, flagged.won, flagged.told),
+        let (flags, stale, won, issued_cas) = match value.whole() {
+            Some(Value::Flagged(flagged)) => (flagged.flags, flagged.stale, flagged.won, flagged.issued_cas),
             _ => (0, false, false, 0),
         };
         Ok(Some(Item {
@@ -266,27 +266,31 @@ impl Item {
             flags,
             stale,
             won,
-            told,
+            issued_cas,
             expires,
         }))
     }
 
     /// Writes a changed item, whose CAS number no client has received yet.
     fn put(self, view: View<'_, '_>, key: &Bytes) {
-        Item { told: 0, ..self }.put_as_told(view, key);
+        Item {
+            issued_cas: 0,
+            ..self
+        }
+        .put_with_issued_cas(view, key);
     }
 
-    /// Writes the item with the CAS number in `told`. Without metadata it becomes a plain string.
-    fn put_as_told(self, view: View<'_, '_>, key: &Bytes) {
+    /// Writes the item with the CAS number in `issued_cas`. Without metadata it becomes a plain string.
+    fn put_with_issued_cas(self, view: View<'_, '_>, key: &Bytes) {
         let Item {
             data,
             flags,
             stale,
             won,
-            told,
+            issued_cas,
             expires,
         } = self;
-        let value = if flags == 0 && !stale && !won && told == 0 {
+        let value = if flags == 0 && !stale && !won && issued_cas == 0 {
             Value::Str(data)
         } else {
             Value::Flagged(Box::new(Flagged {
@@ -294,7 +298,7 @@ impl Item {
                 flags,
                 stale,
                 won,
-                told,
+                issued_cas,
             }))
         };
         view.put(key, value, expires);

@@ -52,7 +52,7 @@ impl Store {
         };
         fits(item.data.len())?;
         if self.tell {
-            return Ok(cas::reply(cas::put_and_tell(view, &self.key, item)?));
+            return Ok(cas::reply(cas::store_and_issue_cas(view, &self.key, item)?));
         }
         item.put(view, &self.key);
         Ok(Word::Stored.reply())

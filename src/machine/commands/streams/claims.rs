@@ -32,7 +32,7 @@ commands! {
 const LOOKED_AT: usize = 10;
 
 /// How entries are claimed and replied.
-struct Claim {
+struct ClaimOptions {
     consumer: Bytes,
     min_idle: Millis,
     /// The delivery time to record.
@@ -43,7 +43,7 @@ struct Claim {
     rules: Rules,
 }
 
-impl Claim {
+impl ClaimOptions {
     /// Records that the consumer has asked for entries. Under older rules, only one that gets some is created.
     fn begin(&self, group: &mut Group) {
         if self.rules >= Rules::QUEUES {
@@ -98,7 +98,7 @@ struct Options {
     last: Id,
 }
 
-fn options(first: Option<Bytes>, a: &mut Args<'_>, claim: &mut Claim) -> Result<Options, Reply> {
+fn options(first: Option<Bytes>, a: &mut Args<'_>, claim: &mut ClaimOptions) -> Result<Options, Reply> {
     let mut options = Options {
         force: false,
         last: Id::ZERO,
@@ -149,7 +149,7 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
     let now = view.now();
-    let mut claim = Claim {
+    let mut claim = ClaimOptions {
         consumer,
         min_idle: min_idle(a)?,
         at: now,
@@ -208,7 +208,7 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     let now = view.now();
-    let mut claim = Claim {
+    let mut claim = ClaimOptions {
         consumer,
         min_idle: min_idle(a)?,
         at: now,

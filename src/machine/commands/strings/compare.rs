@@ -4,7 +4,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::SetCondition;
-use super::told::write;
+use super::write_events::write;
 use crate::commands::Done;
 use crate::commands::args::{Args, wrong_arity};
 use crate::overlay::Overlay;

@@ -309,9 +309,9 @@ fn estimate(registers: &[u8]) -> i64 {
     rounded
 }
 
-type Found = (Registers, bool, Option<Millis>);
+type StoredHll = (Registers, bool, Option<Millis>);
 
-fn read(view: &Overlay<'_>, key: &Bytes) -> Result<Option<Found>, Reply> {
+fn read(view: &Overlay<'_>, key: &Bytes) -> Result<Option<StoredHll>, Reply> {
     let Some(blob) = view.get_str(key)? else {
         return Ok(None);
     };
@@ -374,9 +374,9 @@ fn united(view: &Overlay<'_>, keys: &[Bytes]) -> Result<(Registers, bool), Reply
 /// The estimate for one string. A read can't store it in the header, so each thread remembers some strings with their estimates.
 fn estimate_of(text: Text<'_>) -> Result<i64, Reply> {
     const REMEMBERED: usize = 32;
-    type Known = Option<(Blob, i64)>;
+    type CachedCount = Option<(Blob, i64)>;
     thread_local! {
-        static KNOWN: RefCell<[Known; REMEMBERED]> = const { RefCell::new([const { None }; REMEMBERED]) };
+        static KNOWN: RefCell<[CachedCount; REMEMBERED]> = const { RefCell::new([const { None }; REMEMBERED]) };
     }
     let compute = || decode(&text.whole()).map(|(registers, _)| estimate(&registers));
     let Text::Blob(blob) = text else { return compute() };

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::told::{Told, write};
+use super::write_events::{WriteEvent, write};
 use super::{absolute, current};
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
@@ -197,7 +197,7 @@ fn next_expiry(
     given: Expiry,
     old: Option<Millis>,
     now: Millis,
-) -> (Option<Millis>, Option<Told>) {
+) -> (Option<Millis>, Option<WriteEvent>) {
     match given {
         Expiry::Keep => (old, None),
         Expiry::Never => (None, old.map(|_| (Events::GENERIC, "persist"))),
@@ -226,7 +226,7 @@ fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     };
     if let Some(new) = sum.text {
         let (expires, second) = next_expiry(&wanted, given, old, view.now());
-        let events: Vec<Told> = std::iter::once((Events::STRING, event)).chain(second).collect();
+        let events: Vec<WriteEvent> = std::iter::once((Events::STRING, event)).chain(second).collect();
         write(view, &key, Some((new.as_bytes(), expires)), &events);
     }
     Ok(Reply::Array(sum.reply.into()))

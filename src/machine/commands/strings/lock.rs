@@ -7,7 +7,7 @@
 
 use bytes::Bytes;
 
-use super::told::{Told, tell, write};
+use super::write_events::{WriteEvent, tell, write};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown};
 use crate::commands::blocking::{Need, Owner, Waits};
@@ -70,8 +70,8 @@ pub(crate) const LOST: &str = "LOCKLOST";
 /// The option that only gateways give.
 const HOLDER: &str = "HOLDER";
 
-const TAKEN: &[Told] = &[(Events::STRING, "set"), (Events::GENERIC, "expire")];
-const RENEWED: &[Told] = &[(Events::GENERIC, "expire")];
+const TAKEN: &[WriteEvent] = &[(Events::STRING, "set"), (Events::GENERIC, "expire")];
+const RENEWED: &[WriteEvent] = &[(Events::GENERIC, "expire")];
 
 /// The options of `LOCK`.
 #[derive(Debug, Default, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::absolute;
-use super::told::{Told, write};
+use super::write_events::{WriteEvent, write};
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::expiry::{Expiry, ExpiryOption};
@@ -86,7 +86,7 @@ fn msetex(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
     {
         return Ok(Reply::Int(0));
     }
-    let events: &[Told] = match expiry {
+    let events: &[WriteEvent] = match expiry {
         Expiry::When(_) => &[(Events::GENERIC, "expire"), (Events::STRING, "set")],
         Expiry::Keep | Expiry::Never => &[(Events::STRING, "set")],
     };

@@ -5,7 +5,7 @@ use smallvec::SmallVec;
 
 use crate::commands::parse_i64;
 
-type Found<'a> = SmallVec<&'a Bytes, 2>;
+type KeyArguments<'a> = SmallVec<&'a Bytes, 2>;
 
 /// The keys of a command.
 #[derive(Debug, Clone, Copy)]
@@ -13,7 +13,7 @@ pub enum Keys {
     /// The specs that begin at an index find them. Others describe names that the command only stores.
     At(&'static [KeySpec]),
     /// The function finds them among the arguments after the name. The specs are for `COMMAND` and access lists.
-    FoundBy(fn(&[Bytes]) -> Found<'_>, &'static [KeySpec]),
+    FoundBy(fn(&[Bytes]) -> KeyArguments<'_>, &'static [KeySpec]),
 }
 
 /// Where to find some of a command's keys: `begin` gives the first, `find` the others.
@@ -127,12 +127,12 @@ impl Keys {
     }
 
     /// The keys among the arguments after the name; none if the arguments are wrong.
-    pub(crate) fn among<'a>(&self, args: &'a [Bytes]) -> Found<'a> {
+    pub(crate) fn among<'a>(&self, args: &'a [Bytes]) -> KeyArguments<'a> {
         let specs = match self {
             Keys::At(specs) => *specs,
             Keys::FoundBy(find, _) => return find(args),
         };
-        let (mut keys, size) = (Found::new(), |number: i64| number.unsigned_abs() as usize);
+        let (mut keys, size) = (KeyArguments::new(), |number: i64| number.unsigned_abs() as usize);
         for spec in specs {
             let Begin::Index(index) = spec.begin else { continue };
             let rest = args.get(size(index) - 1..).unwrap_or_default();
@@ -152,7 +152,7 @@ impl Keys {
                         .filter(|count| *count > 0)
                         .map(|count| size(count.saturating_mul(step)));
                     let Some(counted) = len.and_then(|len| rest.get(size(first)..)?.get(..len)) else {
-                        return Found::new();
+                        return KeyArguments::new();
                     };
                     keys.extend(counted.iter().step_by(size(step)));
                 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::keys::{KeySpec, Keys};
 use crate::commands::again::Effect;
 use crate::commands::args::Args;
-use crate::commands::blocking::Waiting;
+use crate::commands::blocking::WaitsFromArguments;
 use crate::commands::call::Run;
 use crate::commands::events::{Event, Misses};
 use crate::commands::sharing::Sharing;
@@ -64,7 +64,7 @@ pub(crate) enum Form {
     /// As its name and arguments, like all that follow.
     Called(Run),
     /// May block outside of `MULTI` and scripts.
-    Waits(Run, Waiting),
+    Waits(Run, WaitsFromArguments),
     /// Reads keys that patterns name. If it has such patterns, the second function makes a script of it.
     Scripted(Run, fn(&'static str, &[Bytes]) -> Option<Command>),
     /// The first argument is one of these subcommands.
@@ -244,7 +244,7 @@ impl Spec {
 
     /// The function that determines what the command waits for; `None` if it never blocks.
     #[must_use]
-    pub fn waiting(&self) -> Option<Waiting> {
+    pub fn waiting(&self) -> Option<WaitsFromArguments> {
         match self.run {
             Form::Waits(_, waiting) => Some(waiting),
             _ => None,

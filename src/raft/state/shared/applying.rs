@@ -12,7 +12,7 @@ use futures::FutureExt;
 use parking_lot::MutexGuard;
 use tokio::time::Instant;
 
-use super::{Heard, Proposed, Shared, State};
+use super::{Proposed, Shared, State, Wakeups};
 use crate::halting::{entry_id, substitute};
 use crate::state::slow::Timed;
 use crate::{LogId, faults};
@@ -190,7 +190,7 @@ impl Shared {
             Some(digest) => state.digests.note(id.index, digest),
             None => state.digests.changed = true,
         }
-        let heard = state.machine.interest().map(|interest| Heard::of(interest));
+        let heard = state.machine.interest().map(|interest| Wakeups::of(interest));
         let answers = state.unless_behind_messages(answers, own);
         self.add_up(&mut state);
         self.latest.note(state.machine.time());

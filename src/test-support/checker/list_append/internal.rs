@@ -3,7 +3,7 @@
 use super::Op;
 
 /// The state of a key as one transaction has seen it so far.
-struct Seen<'a> {
+struct KeyView<'a> {
     key: u64,
     /// The list in its first read, without the transaction's own elements.
     outside: Option<&'a [u64]>,
@@ -36,7 +36,7 @@ pub(super) struct Contradiction<'a> {
 
 /// Adds the reads of transaction number `txn` to `reads`, and returns those that contradict the transaction's other operations.
 pub(super) fn reads<'a>(txn: usize, ops: &'a [Op], reads: &mut Vec<Read<'a>>) -> Vec<Contradiction<'a>> {
-    let (mut keys, mut contradictions): (Vec<Seen>, Vec<Contradiction>) = (Vec::new(), Vec::new());
+    let (mut keys, mut contradictions): (Vec<KeyView>, Vec<Contradiction>) = (Vec::new(), Vec::new());
     for op in ops {
         match op {
             Op::Append { key, element } => {
@@ -77,9 +77,9 @@ pub(super) fn reads<'a>(txn: usize, ops: &'a [Op], reads: &mut Vec<Read<'a>>) ->
 }
 
 /// The entry for a key, which is added if there is none.
-fn seen<'s, 'a>(keys: &'s mut Vec<Seen<'a>>, key: u64) -> &'s mut Seen<'a> {
+fn seen<'s, 'a>(keys: &'s mut Vec<KeyView<'a>>, key: u64) -> &'s mut KeyView<'a> {
     let at = keys.iter().position(|seen| seen.key == key).unwrap_or_else(|| {
-        keys.push(Seen {
+        keys.push(KeyView {
             key,
             outside: None,
             own: Vec::new(),
@@ -89,7 +89,7 @@ fn seen<'s, 'a>(keys: &'s mut Vec<Seen<'a>>, key: u64) -> &'s mut Seen<'a> {
     &mut keys[at]
 }
 
-impl<'a> Seen<'a> {
+impl<'a> KeyView<'a> {
     fn contradicted(&self, list: &'a [u64], early: Option<u64>) -> Contradiction<'a> {
         Contradiction {
             key: self.key,

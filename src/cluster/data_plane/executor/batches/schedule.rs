@@ -11,7 +11,7 @@ use crate::data_plane::executor::conflicts::Conflicts;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::time_limit::Span;
-use crate::data_plane::jobs::{Jobs, Place, Scheduled, Told, Waiting};
+use crate::data_plane::jobs::{JobSignal, Jobs, Place, QueuedJob, Scheduled};
 use crate::data_plane::profiles::ScriptProfiles;
 use crate::data_plane::scripts::Scripts;
 use crate::rpc::caller::{ABANDONED, Caller, Callers};
@@ -42,31 +42,31 @@ impl Batches {
                 // Clients that have gone need no answer.
                 batch.retain(|waiting| !waiting.task.is_closed());
                 let is_abandoned =
-                    |waiting: &mut Waiting| waiting.caller.as_ref().is_some_and(Caller::is_abandoned);
-                for Waiting { one, task, .. } in batch.extract_if(.., is_abandoned) {
+                    |waiting: &mut QueuedJob| waiting.caller.as_ref().is_some_and(Caller::is_abandoned);
+                for QueuedJob { one, task, .. } in batch.extract_if(.., is_abandoned) {
                     self.router.abandoned().add(1);
                     let refused = Next::Answer(Err(Error::Unavailable(ABANDONED.into())));
                     // Fails if its session has just ended.
-                    let _ = task.send(Told::Ended(one, refused, Arc::default()));
+                    let _ = task.send(JobSignal::Ended(one, refused, Arc::default()));
                 }
                 // A job whose conditions are in doubt leaves the batch to check them, so that it neither delays nor fails the others.
-                for Waiting { one, task, .. } in
+                for QueuedJob { one, task, .. } in
                     batch.extract_if(.., |waiting| self.conflicts.doubts(&mut waiting.one.job))
                 {
                     // Fails if its session has just ended.
-                    let _ = task.send(Told::Ended(one, Next::CheckConditions, Arc::default()));
+                    let _ = task.send(JobSignal::Ended(one, Next::CheckConditions, Arc::default()));
                 }
                 if batch.len() > 1 {
                     quorate_host::spawn(Arc::clone(&self).run_shared(batch, place));
-                } else if let Some(Waiting { one, task, .. }) = batch.pop() {
+                } else if let Some(QueuedJob { one, task, .. }) = batch.pop() {
                     // Fails if the client has just gone.
-                    let _ = task.send(Told::Run(one, place));
+                    let _ = task.send(JobSignal::Run(one, place));
                 }
             }
         }
     }
 
-    async fn run_shared(self: Arc<Self>, mut batch: Vec<Waiting>, place: Place) {
+    async fn run_shared(self: Arc<Self>, mut batch: Vec<QueuedJob>, place: Place) {
         let context = Context {
             callers: Callers(
                 batch
@@ -91,7 +91,7 @@ impl Batches {
         let sent = context.sent.shared();
         for ((one, next), task) in jobs.into_iter().zip(nexts).zip(tasks) {
             // Fails if the client has gone.
-            let _ = task.send(Told::Ended(one, next, Arc::clone(&sent)));
+            let _ = task.send(JobSignal::Ended(one, next, Arc::clone(&sent)));
         }
     }
 
@@ -137,7 +137,7 @@ impl Batches {
             .await
             .map_err(|_| stopped())?
         {
-            Told::Ended(one, next, sent) => {
+            JobSignal::Ended(one, next, sent) => {
                 context.sent.note_wait(
                     Wait::Batch,
                     one.started.unwrap_or(entered).saturating_duration_since(entered),
@@ -145,7 +145,7 @@ impl Batches {
                 context.sent.add(&sent);
                 Ok((one, next))
             }
-            Told::Run(one, place) => {
+            JobSignal::Run(one, place) => {
                 context.sent.note_wait(Wait::Batch, entered.elapsed());
                 // As in Redis, a slow script holds up the others on its keys.
                 let is_slow = one.job.is_alone && one.running.is_some();

@@ -30,7 +30,7 @@ use quorate_base::database::key_in;
 use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
 use quorate_base::{Error, GroupId, Millis, Reply, Result, RetryReason};
 use quorate_machine::key_table::KeyTable;
-use quorate_machine::{Body, Command, Condition, Held, Read, ReadOutcome, Request, Seen, Shard, Terms};
+use quorate_machine::{Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Seen, Shard, Terms};
 use quorate_raft::Group;
 use quorate_txn::{Optimistic, Stamped, Work};
 
@@ -40,10 +40,10 @@ pub(crate) const READ: Duration = Duration::from_millis(200);
 const QUIET: Duration = Duration::from_millis(100);
 
 /// A key's value, and the condition that it has not changed since.
-pub(crate) type Fetched = (Held, Condition);
+pub(crate) type Fetched = (KeyContent, Condition);
 pub(crate) type ByKey = KeyTable<Bytes, Fetched>;
 /// A [`Fetched`] for each key that was asked for.
-type InOrder = Zip<IntoIter<Held>, IntoIter<Condition>>;
+type InOrder = Zip<IntoIter<KeyContent>, IntoIter<Condition>>;
 
 /// Where the values for a run may come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -258,7 +258,7 @@ impl Fetcher {
     }
 
     /// Takes the time of the shard's last script from its answer.
-    fn observed(&self, held: Vec<Held>, touched: Terms) -> InOrder {
+    fn observed(&self, held: Vec<KeyContent>, touched: Terms) -> InOrder {
         if let Some(time) = touched.options.script_time() {
             self.time.hybrid.observe(time);
         }
@@ -432,13 +432,13 @@ fn has_changed(group: &Group, key: &[u8], stamped: &Stamped) -> bool {
 }
 
 /// When a key or the first field of its hash expires.
-pub(crate) fn soonest(held: &Held) -> Option<Millis> {
+pub(crate) fn soonest(held: &KeyContent) -> Option<Millis> {
     let (value, expires) = held.as_ref()?;
     value.view().next_expiry().into_iter().chain(*expires).min()
 }
 
 /// What is left of a key at `time`, if nobody writes it.
-pub(crate) fn as_of(held: Held, time: Millis) -> Held {
+pub(crate) fn as_of(held: KeyContent, time: Millis) -> KeyContent {
     let (mut value, expires) = held.filter(|(_, expires)| expires.is_none_or(|at| at > time))?;
     (value.drop_expired(time) == 0 || !value.is_empty()).then_some((value, expires))
 }

@@ -20,7 +20,7 @@ use crate::rpc::router::Router;
 use quorate_base::slot::SLOTS;
 use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
 use quorate_host::{BoxFuture, is_simulated};
-use quorate_machine::{ChannelMessage, Condition, Held};
+use quorate_machine::{ChannelMessage, Condition, KeyContent};
 use quorate_ring::Ring;
 use quorate_script::Outside;
 
@@ -305,7 +305,7 @@ impl Values {
 }
 
 impl Outside for Values {
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<Held>> {
+    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
         let is_missing = |key: &&Bytes| !self.ready.borrow().contains_key(*key);
         let mut found = self.found.borrow_mut();
         let before = found.len();
@@ -382,7 +382,7 @@ impl Outside for Values {
     }
 }
 
-fn is_small(held: &Held) -> bool {
+fn is_small(held: &KeyContent) -> bool {
     held.as_ref()
         .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
 }

@@ -4,7 +4,7 @@
 use super::fetcher::{as_of, soonest};
 use quorate_base::Millis;
 use quorate_machine::keyspace::{Keyspace, Object};
-use quorate_machine::{Condition, Held};
+use quorate_machine::{Condition, KeyContent};
 
 /// All keys, and the conditions that no shard has changed.
 #[derive(Default)]
@@ -34,7 +34,7 @@ impl Whole {
         }
     }
 
-    pub(crate) fn set(&mut self, key: &[u8], mut held: Held) {
+    pub(crate) fn set(&mut self, key: &[u8], mut held: KeyContent) {
         self.note_expiry(soonest(&held));
         if let Some(time) = self.as_of {
             held = as_of(held, time);

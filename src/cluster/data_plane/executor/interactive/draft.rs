@@ -9,7 +9,7 @@ use super::moment::Moment;
 use crate::data_plane::executor::computed::fetcher::{ByKey, Fetched, as_of, soonest};
 use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::{Events, Micros, Millis, Mutant, mutant};
-use quorate_machine::{ChannelMessage, Command, Condition, Effects, Held, Publication, Rules};
+use quorate_machine::{ChannelMessage, Command, Condition, Effects, KeyContent, Publication, Rules};
 use quorate_txn::{Changes, Execution};
 
 pub struct Draft {
@@ -18,7 +18,7 @@ pub struct Draft {
     pub(super) moment: Moment,
     read: BTreeMap<Bytes, Read>,
     /// The values as the transaction sees them.
-    values: BTreeMap<Bytes, Held>,
+    values: BTreeMap<Bytes, KeyContent>,
     effects: Effects,
     /// `LOCKCHECK` and `XACKCHECK` of keys that it hasn't read. They are left to the commit.
     checks: Vec<Command>,
@@ -37,7 +37,7 @@ struct Read {
     expires: Option<Millis>,
 }
 
-pub(super) fn weight_of(held: &Held) -> usize {
+pub(super) fn weight_of(held: &KeyContent) -> usize {
     held.as_ref().map_or(0, |(value, _)| value.weight())
 }
 

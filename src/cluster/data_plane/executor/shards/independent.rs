@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::ShardOutcome;
-use super::bundling::{Bundles, SendJoined};
+use super::bundles::{Bundles, SendJoined};
 use super::joined_write::JoinedWrite;
 use super::options::WriteOptions;
 use super::reader::Reader;

@@ -1,4 +1,4 @@
-//! A *joined write*: the small plain writes of several clients in one bundle (`bundling.rs`), as a single request. It has one number and one
+//! A *joined write*: the small plain writes of several clients in one bundle (`bundles.rs`), as a single request. It has one number and one
 //! record of its replies, so the log and all replicas treat it like a pipeline.
 //!
 //! ```text

@@ -1,6 +1,6 @@
 //! Requests whose commands run at their shards.
 
-pub(crate) mod bundling;
+pub(crate) mod bundles;
 pub(crate) mod independent;
 mod joined_write;
 pub(crate) mod number;

@@ -13,7 +13,7 @@ use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Ran;
-use super::bundling::{Bundles, REQUEST_BYTES_MAX};
+use super::bundles::{Bundles, REQUEST_BYTES_MAX};
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::pubsub::events::Missed;
 use crate::rpc::errors::{not_read, unexpected};

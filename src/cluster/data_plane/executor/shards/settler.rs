@@ -5,9 +5,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::number::Number;
-use crate::rpc::asking::RouteError;
 use crate::rpc::caller::Callers;
 use crate::rpc::errors::refused;
+use crate::rpc::leader_calls::RouteError;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::numbering::UNKNOWN_KEPT;
 use crate::rpc::router::Router;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
-use super::bundling::{Bundles, REQUEST_BYTES_MAX};
+use super::bundles::{Bundles, REQUEST_BYTES_MAX};
 use super::number::Number;
 use super::options::WriteOptions;
 use super::settler::Settler;
@@ -16,9 +16,9 @@ use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::time::ClusterTime;
 use crate::rpc::agreed::HOME;
-use crate::rpc::asking::RouteError;
 use crate::rpc::caller::{ABANDONED, Callers};
 use crate::rpc::errors::{busy, refused, unexpected};
+use crate::rpc::leader_calls::RouteError;
 use crate::rpc::messages::{Bundled, PeerReply, PeerRequest};
 use crate::rpc::numbering::Numbering;
 use crate::rpc::router::Router;

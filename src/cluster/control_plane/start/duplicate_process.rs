@@ -1,4 +1,4 @@
-//! Ends a process that runs beside another one of the same node, as on a copy of its data directory (`raft/links/copies.rs`).
+//! Ends a process that runs beside another one of the same node, as on a copy of its data directory (`raft/links/process_ids.rs`).
 //!
 //! A service manager would restart the copy until the original is down for a moment, and it would then take that one's place. So its
 //! directory is marked, and no node starts on it again.

@@ -9,7 +9,7 @@ use quorate_base::Millis;
 use quorate_base::events::Events;
 
 /// An event of a write.
-pub(crate) type Told = (Events, &'static str);
+pub(crate) type WriteEvent = (Events, &'static str);
 
 /// Sets the key to a value with its expiry, or removes it. The events are those of a key that exists afterwards; for one that doesn't, the
 /// only event is `del`.
@@ -17,7 +17,7 @@ pub(crate) fn write(
     view: &mut Overlay<'_>,
     key: &Bytes,
     value: Option<(&[u8], Option<Millis>)>,
-    events: &[Told],
+    events: &[WriteEvent],
 ) {
     tell(view, key, events, |view| match value {
         Some((bytes, expires)) => view.put_str(key, bytes, expires),
@@ -29,13 +29,13 @@ pub(crate) fn write(
 pub(crate) fn tell(
     view: &mut Overlay<'_>,
     key: &Bytes,
-    events: &[Told],
+    events: &[WriteEvent],
     write: impl FnOnce(&mut Overlay<'_>),
 ) {
     let before = view.records().then(|| view.before(key));
     write(view);
     let Some(before) = before else { return };
-    let mut all: Vec<Told> = Vec::new();
+    let mut all: Vec<WriteEvent> = Vec::new();
     if before == Before::Expired {
         all.push((Events::EXPIRED, "expired"));
     }
