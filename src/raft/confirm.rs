@@ -122,29 +122,29 @@ struct LeadershipCheck {
 /// Asks peers whether they still hold the votes of this node's leaders. A node has one, and clones share it.
 #[derive(Clone)]
 pub struct Confirmer {
-    claims: mpsc::Sender<LeadershipCheck>,
+    checks: mpsc::Sender<LeadershipCheck>,
 }
 
 impl Confirmer {
     /// `time_limit`: how long peers may take to answer.
     #[must_use]
     pub fn start(links: Links, time_limit: Duration) -> Confirmer {
-        let (claims, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
+        let (checks, queue) = mpsc::channel(GROUP_QUEUE_MAX.get());
         quorate_host::spawn(run(links, time_limit, queue));
-        Confirmer { claims }
+        Confirmer { checks }
     }
 
     /// Whether a quorum of the group's members still holds this vote. This node does.
     pub async fn confirm(&self, group: GroupId, vote: Bytes, members: Arc<Members>) -> bool {
         let (answer, rx) = oneshot::channel();
-        let claim = LeadershipCheck {
+        let check = LeadershipCheck {
             group,
             vote,
             members,
             held: BTreeSet::new(),
             answer: Some(answer),
         };
-        self.claims.send(claim).await.is_ok() && rx.await.unwrap_or(false)
+        self.checks.send(check).await.is_ok() && rx.await.unwrap_or(false)
     }
 }
 
@@ -155,10 +155,10 @@ async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Leade
     let mut slow = FuturesUnordered::new();
     let quickest = Quickest::default();
     loop {
-        let mut claims = Vec::new();
+        let mut checks = Vec::new();
         tokio::select! {
             biased;
-            taken = queue.recv_many(&mut claims, GROUP_QUEUE_MAX.get()) => {
+            taken = queue.recv_many(&mut checks, GROUP_QUEUE_MAX.get()) => {
                 if taken == 0 {
                     return;
                 }
@@ -168,9 +168,9 @@ async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Leade
         // Lets other groups' readers that are ready add their questions.
         tokio::task::yield_now().await;
         while let Ok(more) = queue.try_recv() {
-            claims.push(more);
+            checks.push(more);
         }
-        let mut round = Box::pin(round(links.clone(), time_limit, claims, quickest.clone()));
+        let mut round = Box::pin(round(links.clone(), time_limit, checks, quickest.clone()));
         if timeout(ROUND, &mut round).await.is_err() {
             slow.push(round);
         }
@@ -178,28 +178,28 @@ async fn run(links: Links, time_limit: Duration, mut queue: mpsc::Receiver<Leade
 }
 
 /// Asks the peer that has answered first lately, if that may be enough. Asks all if it isn't, or if that peer takes long.
-async fn round(links: Links, time_limit: Duration, mut claims: Vec<LeadershipCheck>, quickest: Quickest) {
+async fn round(links: Links, time_limit: Duration, mut checks: Vec<LeadershipCheck>, quickest: Quickest) {
     let me = links.inner.options.node;
     let mut unasked: BTreeMap<NodeId, Vec<usize>> = BTreeMap::new();
-    for (at, claim) in claims.iter_mut().enumerate() {
-        note(claim, me);
-        for peer in claim.members.voters().into_iter().filter(|&node| node != me) {
+    for (at, check) in checks.iter_mut().enumerate() {
+        note(check, me);
+        for peer in check.members.voters().into_iter().filter(|&node| node != me) {
             unasked.entry(peer).or_default().push(at);
         }
     }
     let mut answers = FuturesUnordered::new();
     let is_enough = |peer: &NodeId| {
-        let mut all = claims.iter();
-        all.all(|claim| claim.members.is_quorum(|node| node == me || node == *peer))
+        let mut all = checks.iter();
+        all.all(|check| check.members.is_quorum(|node| node == me || node == *peer))
     };
     if let Some((peer, which)) = quickest
         .get()
         .filter(is_enough)
         .and_then(|peer| unasked.remove_entry(&peer))
     {
-        answers.extend(ask(&links, time_limit, &claims, peer, which));
-        if let Ok(Some(Some(told))) = timeout(ALONE, answers.next()).await
-            && hear(&mut claims, told)
+        answers.extend(ask(&links, time_limit, &checks, peer, which));
+        if let Ok(Some(Some(confirmation))) = timeout(ALONE, answers.next()).await
+            && hear(&mut checks, confirmation)
         {
             return;
         }
@@ -207,12 +207,14 @@ async fn round(links: Links, time_limit: Duration, mut claims: Vec<LeadershipChe
     answers.extend(
         unasked
             .into_iter()
-            .filter_map(|(peer, which)| ask(&links, time_limit, &claims, peer, which)),
+            .filter_map(|(peer, which)| ask(&links, time_limit, &checks, peer, which)),
     );
-    while let Some(told) = answers.next().await {
-        let Some(told) = told else { continue };
-        let peer = told.peer;
-        if hear(&mut claims, told) {
+    while let Some(confirmation) = answers.next().await {
+        let Some(confirmation) = confirmation else {
+            continue;
+        };
+        let peer = confirmation.peer;
+        if hear(&mut checks, confirmation) {
             return quickest.set(peer);
         }
     }
@@ -221,23 +223,23 @@ async fn round(links: Links, time_limit: Duration, mut claims: Vec<LeadershipChe
 /// A peer's answer.
 struct PeerConfirmation {
     peer: NodeId,
-    /// The places of the claims that it was asked about.
+    /// The places of the checks that it was asked about.
     which: Vec<usize>,
     /// Whether it holds their votes.
     held: Vec<bool>,
 }
 
-/// Sends a peer the votes of the claims at these places. `None` if it isn't linked.
+/// Sends a peer the votes of the checks at these places. `None` if it isn't linked.
 fn ask(
     links: &Links,
     time_limit: Duration,
-    claims: &[LeadershipCheck],
+    checks: &[LeadershipCheck],
     peer: NodeId,
     which: Vec<usize>,
 ) -> Option<impl Future<Output = Option<PeerConfirmation>> + use<>> {
     let votes = which
         .iter()
-        .map(|&at| (claims[at].group, claims[at].vote.clone()));
+        .map(|&at| (checks[at].group, checks[at].vote.clone()));
     let answer = links.call(peer, Call::Confirm(votes.collect())).ok()?;
     Some(async move {
         match timeout(time_limit, answer).await {
@@ -249,19 +251,19 @@ fn ask(
     })
 }
 
-/// Records a peer's answer. Returns whether all claims are confirmed now.
-fn hear(claims: &mut [LeadershipCheck], PeerConfirmation { peer, which, held }: PeerConfirmation) -> bool {
+/// Records a peer's answer. Returns whether all checks are confirmed now.
+fn hear(checks: &mut [LeadershipCheck], PeerConfirmation { peer, which, held }: PeerConfirmation) -> bool {
     for (at, _) in which.into_iter().zip(held).filter(|(_, held)| *held) {
-        note(&mut claims[at], peer);
+        note(&mut checks[at], peer);
     }
-    claims.iter().all(|claim| claim.answer.is_none())
+    checks.iter().all(|check| check.answer.is_none())
 }
 
 /// Records that a node holds the vote, and answers if that makes a quorum.
-fn note(claim: &mut LeadershipCheck, node: NodeId) {
-    claim.held.insert(node);
-    if claim.members.is_quorum(|node| claim.held.contains(&node))
-        && let Some(answer) = claim.answer.take()
+fn note(check: &mut LeadershipCheck, node: NodeId) {
+    check.held.insert(node);
+    if check.members.is_quorum(|node| check.held.contains(&node))
+        && let Some(answer) = check.answer.take()
     {
         // The caller may have given up.
         let _ = answer.send(true);
@@ -332,7 +334,7 @@ mod tests {
     async fn the_others_are_asked_when_the_quickest_peer_falls_silent() {
         let (links, quickest) = (links().await, Quickest::default());
         let (answer, confirmed) = oneshot::channel();
-        let claim = LeadershipCheck {
+        let check = LeadershipCheck {
             group: GroupId::Shard(0),
             vote: Bytes::new(),
             members: Arc::new([1, 2, 3].into_iter().collect()),
@@ -340,7 +342,7 @@ mod tests {
             answer: Some(answer),
         };
         quickest.set(3);
-        let round = round(links, Duration::from_secs(3600), vec![claim], quickest.clone());
+        let round = round(links, Duration::from_secs(3600), vec![check], quickest.clone());
         timeout(Duration::from_secs(20), round)
             .await
             .expect("node 2 answers");

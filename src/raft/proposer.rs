@@ -87,7 +87,7 @@ fn clients(request: &Request) -> usize {
 }
 
 /// The proposals of one log entry.
-type Apart = (Vec<Request>, Vec<Waiter<Applied>>, Option<Presence>);
+type EntryProposals = (Vec<Request>, Vec<Waiter<Applied>>, Option<Presence>);
 
 pub(crate) struct Proposer {
     raft: Raft,
@@ -247,7 +247,7 @@ impl Proposer {
 
     async fn propose(
         &mut self,
-        (mut requests, mut waiters, present): Apart,
+        (mut requests, mut waiters, present): EntryProposals,
         is_full: bool,
     ) -> Option<impl Future<Output = Ended> + use<>> {
         self.hibernation.wake();
@@ -334,7 +334,7 @@ impl Proposer {
         timed.fold(self.shared.now(self.clocks.now()), Millis::min)
     }
 
-    fn take_apart(batch: Drain<'_, Proposal>) -> Apart {
+    fn take_apart(batch: Drain<'_, Proposal>) -> EntryProposals {
         let mut present: Option<Presence> = None;
         let (mut requests, mut waiters) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for proposal in batch {
