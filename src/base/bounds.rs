@@ -62,7 +62,7 @@ bounds! {
     ATTEMPTS_BEFORE_WRAP = u32::MAX as usize, tiny 1..=24, by Swarm;
     /// Jobs in one batch of the scheduler.
     BATCH_JOBS_MAX = 256, tiny 2..=3, by Swarm;
-    /// After so many tries that failed because keys had changed or were moving, a job runs alone: the cause may be the key of another.
+    /// Tries of a job that may fail on changed or moving keys before it runs alone: the cause may be the key of another job.
     SHARED_TRIES_MAX = 12, tiny 1..=2, by Swarm;
     /// Runs of a command that reads first (such as `RENAME` over shards) when conflicts make it start again.
     OPTIMISTIC_TRIES_MAX = 64, tiny 2..=3, with [SHARED_TRIES_MAX], by Swarm;

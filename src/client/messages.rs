@@ -13,7 +13,7 @@ use super::{Client, Request, ToArgs, Value};
 use crate::error::{Error, Result};
 use quorate_base::MISSED_CHANNEL;
 
-/// After so long without a message, the node is asked whether it is still there. If it doesn't answer in the same time, another one is
+/// After 5 s without a message, the node is asked whether it is still there. If it doesn't answer in the same time, another one is
 /// used.
 const QUIET: Duration = Duration::from_secs(5);
 

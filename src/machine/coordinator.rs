@@ -49,10 +49,10 @@ pub struct Coordinator {
     /// Only in the first coordinator. Also in a section of its own.
     #[serde(skip)]
     pub(super) map: Option<Box<ClusterMap>>,
-    /// As the map.
+    /// Only in the first coordinator, and in a section of its own.
     #[serde(skip)]
     pub(super) users: Arc<Users>,
-    /// As the map.
+    /// Only in the first coordinator, and in a section of its own.
     #[serde(skip)]
     pub(super) settings: Arc<StoredSettings>,
     /// Also in a section of its own.
@@ -250,15 +250,18 @@ impl Coordinator {
             return Response::Refused(Refusal::Claimed);
         }
         match self.staged.get(&txn) {
+            // The staged attempt may be committed already, unless a participant has refused it. The leader has to resolve it first.
             Some(before) if !covers(refused, before, self.rules) => return Response::Staged(before.clone()),
             _ => self.unstage(txn, &Decision::Abort),
         }
         match self.outcomes.look_up(txn, below, self.time, self.rules) {
             NumberState::Seen(decision) => return Response::Decision(decision.clone()),
+            // A late copy: the session has moved on, so nobody waits for it, and it must not run again.
             NumberState::Finished => return Response::Decision(Decision::Abort),
             NumberState::Full => return Response::Refused(Refusal::Full),
             NumberState::New => {}
         }
+        // A member that is staged or recorded elsewhere could run twice. Nothing is staged here now, so aborting is safe.
         if self.is_past(staged.deadline) || !self.are_new(&members) {
             return self.record(txn, Decision::Abort);
         }
@@ -327,6 +330,7 @@ impl Coordinator {
         let known = self.outcomes.look_up(txn, below, self.time, self.rules);
         if let Some(staged) = staged_attempt(&self.staged, txn) {
             let commits = matches!(&decision, Decision::Commit { attempt, .. } if *attempt == staged.attempt);
+            // Without a refusal, all participants may have prepared, and the client may have been told of a commit.
             if !commits && !covers(refused, staged, self.rules) {
                 return Response::Staged(staged.clone());
             }
@@ -341,6 +345,7 @@ impl Coordinator {
         if let Some(response) = unrecorded(&known, &decision, acknowledged) {
             return response;
         }
+        // After the deadline, an earlier abort may have been forgotten, so a commit could contradict it.
         let late = self.is_past(deadline);
         self.record(txn, if late { Decision::Abort } else { decision })
     }

@@ -111,7 +111,7 @@ pub enum Seen {
         /// The replies to the first commands.
         replies: Vec<Reply>,
         missed: Vec<Bytes>,
-        /// So many of the first commands have read keys that have not changed since the read was sent.
+        /// The number of leading commands that have read keys that have not changed since the read was sent.
         unchanged: usize,
         /// [`Shard::settled`], for the next read.
         settled: u64,

@@ -308,6 +308,7 @@ impl Shard {
                 self.keep_house(&request.body, applying);
                 Some(Response::Done)
             }
+            // The number is new here, so the request wasn't executed. The remembered refusal keeps a late copy from running.
             Body::Withdraw => {
                 let response = Response::Refused(Refusal::Deadline);
                 self.remember(request.id, &response);
@@ -461,6 +462,7 @@ impl Shard {
                 Body::Prepare(prepare) => {
                     let prepare = prepare.clone();
                     match self.waits(&prepare) {
+                        // The locks may have other owners by now, so wait-die is decided again.
                         Some(true) => continue,
                         Some(false) => self.refuse(&prepare, No::Locked),
                         None => self.vote(&prepare, applying),

@@ -210,6 +210,7 @@ async fn round(links: Links, time_limit: Duration, mut checks: Vec<LeadershipChe
             .filter_map(|(peer, which)| ask(&links, time_limit, &checks, peer, which)),
     );
     while let Some(confirmation) = answers.next().await {
+        // A peer that gave no answer counts as a no. If no quorum forms, the checks are dropped, which their callers take as `false`.
         let Some(confirmation) = confirmation else {
             continue;
         };
@@ -223,13 +224,13 @@ async fn round(links: Links, time_limit: Duration, mut checks: Vec<LeadershipChe
 /// A peer's answer.
 struct PeerConfirmation {
     peer: NodeId,
-    /// The places of the checks that it was asked about.
+    /// The indexes of the checks that it was asked about.
     which: Vec<usize>,
     /// Whether it holds their votes.
     held: Vec<bool>,
 }
 
-/// Sends a peer the votes of the checks at these places. `None` if it isn't linked.
+/// Sends a peer the votes of the checks at these indexes. `None` if it isn't linked.
 fn ask(
     links: &Links,
     time_limit: Duration,

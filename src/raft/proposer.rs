@@ -168,6 +168,7 @@ impl Proposer {
         let mut under_way = FuturesUnordered::new();
         let mut lacks_quorum = self.shared.lacks_quorum.subscribe();
         loop {
+            // The sequencer sees only applied state. If its decision depends on that, no entry may be in flight that could still change it.
             let depth = if self.sequencer.depends_on_state() {
                 1
             } else {
@@ -290,6 +291,7 @@ impl Proposer {
         };
         self.figures.requests.add(waiters.len() as u64, 1);
         let proposed = Proposed::new(waiters, batch, present);
+        // Registered before openraft gets the entry, since it may be applied before the call returns.
         self.shared.expect(nonce, proposed);
         let (responder, outcome) = ProgressResponder::complete_only();
         let began = Instant::now();
@@ -301,6 +303,7 @@ impl Proposer {
                 (Ok(()), Ok(Err(ClientWriteError::ForwardToLeader(to)))) => {
                     Err(GroupError::NotLeader(to.leader_id))
                 }
+                // The entry may be in the log, and a later leader may commit it, so the caller must not assume that nothing happened.
                 (Ok(()), Ok(Err(other))) => Err(GroupError::Unknown(other.to_string())),
                 (Ok(()), Err(_)) => Err(GroupError::Unknown("the replica has stopped".into())),
             };
@@ -312,7 +315,7 @@ impl Proposer {
         })
     }
 
-    /// The limit for an entry with these requests, if it needs one.
+    /// The memory limit to put in front of these requests, if they need one. It is logged so that all replicas refuse the same writes.
     fn room_for(&self, requests: &[Request]) -> Option<Body> {
         if !requests.iter().any(Request::needs_room) {
             return None;
@@ -383,6 +386,7 @@ fn take_batch(waiting: &mut Vec<Proposal>) -> Drain<'_, Proposal> {
         // Only follow-ups share the entry of a timed request: the expiries that clients set must count from the present.
         let is_apart = is_timed || has_clients && request.at().is_some();
         let with_it = bytes + request.weight();
+        // The first request always goes, or one above the limit would block the queue for ever.
         let fits = bytes == 0 || with_it <= BATCH_BYTES_MAX;
         (bytes, is_timed) = (with_it, request.at().is_some());
         has_clients |= !request.is_follow_up();

@@ -208,7 +208,8 @@ impl Reader {
         mutant::is(Mutant::ReadAnywhere)
     }
 
-    /// Asks the majority. The index is taken first: if a quorum still holds this leader's vote afterwards, it led at that moment.
+    /// Raft's read index, without a lease. The index is taken first: if a quorum still holds this leader's vote afterwards, it led at that
+    /// moment.
     async fn with_quorum(&self) -> Result<u64, GroupError> {
         let (vote, index) = match self.leadership.settled() {
             Some(settled) => settled,
@@ -270,6 +271,7 @@ impl Reader {
             *told = locked;
             is_news
         });
+        // A read may report a key as expired only once the log has passed that time (point 4 above). Applying the sweep wakes it again.
         if expired {
             let (answer, _) = oneshot::channel();
             let sweep = Proposal {

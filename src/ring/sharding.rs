@@ -107,7 +107,7 @@ pub enum Concern {
     Overloaded(u16, Measure),
     Large(u16),
     Busy(u16),
-    /// So many shards would have been enough.
+    /// The number of shards that would have been enough.
     Quiet(u16),
 }
 

@@ -2,8 +2,8 @@
 //! so it may not notice for weeks that a file is gone.
 //!
 //! [`Inspection::faults`] is cheap: it looks at names, sizes and rights, and at two frame headers of each segment. Other damage shows when
-//! scrubbing reads a file ([`JournalFiles::verify`], [`SnapshotPin::verify`](super::SnapshotPin::verify)), and is remembered until the file is no
-//! longer needed. Segments and snapshots come and go meanwhile, so a fault counts only if its file is still needed afterwards.
+//! scrubbing reads a file ([`JournalFiles::verify`], [`SnapshotPin::verify`](super::SnapshotPin::verify)), and is remembered until the file
+//! is no longer needed. Segments and snapshots come and go meanwhile, so a fault counts only if its file is still needed afterwards.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};

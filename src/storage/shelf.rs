@@ -65,7 +65,7 @@ impl Drop for PinnedSnapshot {
     }
 }
 
-/// Keeps a snapshot from being deleted while it is held. Clones share the claim.
+/// Keeps a snapshot from being deleted while it is held. Clones share the pin.
 #[derive(Clone)]
 pub struct SnapshotPin(Arc<PinnedSnapshot>);
 

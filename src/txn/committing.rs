@@ -258,6 +258,7 @@ impl Coordinator {
         };
         committing.acknowledge(shard);
         match committing.record {
+            // Only a logged commit can be retired. If the record is still to come, `note_record` finishes it.
             Record::Logged if committing.left.is_empty() => {
                 self.committing.remove(&txn);
                 vec![Effect::Retire { txn }]

@@ -205,7 +205,7 @@ impl Coordinator {
         self.active.contains_key(&txn) || self.resolving.contains(txn)
     }
 
-    /// The log's answer to a stage request: the attempt itself, or an earlier one that blocks it.
+    /// The log's answer to a `Stage`: the attempt itself, or an earlier one that is still staged and so blocks it.
     pub fn staged(&mut self, attempt: AttemptId, staged: &Staged, now: impl Into<Now>) -> Vec<Effect> {
         let Some(active) = self.current(attempt) else {
             return Vec::new();
@@ -218,6 +218,7 @@ impl Coordinator {
             return self.commit_if_all_agree(attempt, now.into());
         }
         active.phase = Phase::Deciding;
+        // This attempt isn't staged, so it can't be committed and is safe to abort. The earlier one may be, so its participants are asked.
         let mut effects = self.abort_attempt(attempt);
         effects.extend(self.resolving.begin(staged.clone(), BTreeMap::new()));
         effects
@@ -261,6 +262,7 @@ impl Coordinator {
                 votes.insert(shard, replies);
                 self.commit_if_all_agree(attempt, now)
             }
+            // Wait-die: the refusal is final, so this attempt can't commit. Its locks are freed, and the next attempt keeps the same age.
             Vote::No(No::Locked) if !active.is_late(now) => {
                 let delay = (RETRY_MIN_MS << active.tries.min(10)).min(RETRY_MAX_MS);
                 active.phase = Phase::Waiting {
@@ -293,6 +295,7 @@ impl Coordinator {
             effects.extend(self.start(attempt.txn, now));
             return effects;
         }
+        // The replies don't fit into a commit record. Any later leader sees that in the stored votes too, so aborting is safe.
         let Some(participants) = remembered(stored_votes(&votes, &active.txn.parts)) else {
             let shard = active.txn.parts[0].shard;
             return self.end_refused(attempt, shard, No::Failed(too_large()), now);
@@ -371,6 +374,7 @@ impl Coordinator {
     #[must_use]
     pub fn query(&self, attempt: AttemptId) -> Query {
         match self.active.get(&attempt.txn) {
+            // An inquiry may still end in a commit, so the participant has to keep its locks.
             _ if self.resolving.contains(attempt.txn) => Query::Pending,
             // An attempt of another leader, or from before the last `begin`: its commit may be in the log or
             // on its way there, so only the log can rule it out.
@@ -386,6 +390,7 @@ impl Coordinator {
             // Queued: it was begun again after `Answer::Again`.
             Some(active) if matches!(active.phase, Phase::Waiting { .. } | Phase::Queued) => Query::Abort,
             Some(_) => Query::Pending,
+            // Committed, but perhaps not recorded yet. The participant gets its `Finish` from this leader.
             None if self.committing.contains_key(&attempt.txn) => Query::Pending,
             None if self
                 .retried

@@ -76,6 +76,7 @@ impl Resolving {
     /// A participant's answer: its replies if it has prepared, else a permanent refusal.
     pub(crate) fn hear(&mut self, attempt: AttemptId, shard: GroupId, vote: Vote) -> Option<Effect> {
         let asked = self.asked.get_mut(&attempt.txn)?;
+        // A late answer about another attempt proves nothing about this one, and a duplicate must not decide twice.
         if asked.staged.attempt != attempt || asked.decided {
             return None;
         }
@@ -95,6 +96,7 @@ impl Resolving {
                         };
                         (commit, None)
                     }
+                    // All have prepared, but no leader can commit by these votes (see `remembered`), so the attempt counts as refused.
                     None => (Decision::Abort, Some(attempt)),
                 }
             }

@@ -34,7 +34,7 @@ fn start() -> Nodes {
     nodes
 }
 
-/// So many readers would time out if they took their locks one after another.
+/// 64 readers would time out if they took their locks one after another.
 const READERS: usize = 64;
 
 fn written_keys(nodes: &Nodes) -> Vec<String> {

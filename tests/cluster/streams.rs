@@ -16,7 +16,7 @@ use test_support::wire::{Client, Fate, Reply};
 const WORKERS: usize = 4;
 /// The producer pauses at this many unfinished jobs.
 const JOBS_MAX: i64 = 100;
-/// After so many milliseconds without an acknowledgement, another worker may claim a job.
+/// After 300 ms without an acknowledgement, another worker may claim a job.
 const IDLE_MS: &str = "300";
 
 /// Acknowledges a job and does it, in one step. Does nothing if another worker has done it.

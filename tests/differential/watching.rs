@@ -19,7 +19,7 @@ use test_support::wire::Client;
 
 use crate::in_process;
 
-/// So many keys of a command are watched, each by its own connection.
+/// Up to 3 keys of a command are watched, each by its own connection.
 const WATCHERS: usize = 3;
 
 #[derive(Debug, Clone, Copy)]

@@ -7,7 +7,7 @@ use quorate_machine::{Frozen, Rules};
 use crate::machine::snapshot::{bytes_of, thaw};
 use test_support::talk::*;
 
-/// So many elements that a collection needs more than two sections of a snapshot.
+/// With 25,000 elements, a collection needs more than two sections of a snapshot.
 const MANY: usize = 25_000;
 
 fn filled(many: usize) -> Talk {

@@ -18,7 +18,7 @@ const STEP: Duration = Duration::from_secs(60);
 const CLIENT: u64 = 999;
 /// The most entries in one reply.
 const COUNT: u64 = 200;
-/// So many transactions of the load come before the feed, and as many between that and the export.
+/// 100 transactions of the load come before the feed, and as many between that and the export.
 const HEAD_START: u64 = 100;
 
 pub struct Follower<'a> {

@@ -20,7 +20,7 @@ const HELD_UP: Duration = Duration::from_millis(CLOSED_MS_MAX * 4 / 5);
 const TRIPS: u64 = 6;
 /// How many nodes may die until one has left slots closed.
 const TRIES: u32 = 3;
-/// So many keys that each shard has some.
+/// With 32 keys, each shard has some.
 const KEYS: u32 = 32;
 
 impl World<'_> {

@@ -17,7 +17,7 @@ use crate::workload::Worker;
 pub struct Filling {
     /// `; ` separates commands. One that ends with `*n` is sent n times, with `#` replaced by 1 to n. `%` is replaced by a new number.
     lines: &'static str,
-    /// So many connections send the commands at the same time, to all nodes in turn.
+    /// The number of connections that send the commands at the same time, to all nodes in turn.
     connections: usize,
 }
 

@@ -21,14 +21,14 @@ pub fn mostly<T: Copy>(rng: &mut SmallRng, usual: &[T], extremes: &[T]) -> T {
 pub struct Lists {
     /// How many are in use at a time.
     pub count: u64,
-    /// So many of them have the same hash tag, and so the same shard.
+    /// How many of them have the same hash tag, and so the same shard.
     pub together: u64,
     /// The clients form so many teams, each of which writes only lists of its own. If all write the same ones, they mostly wait.
     pub teams: u64,
     /// The share of wide reads that keep to the lists on one shard. The others may take locks, and then hold up all writers.
     pub local_reads: f64,
     tag: u8,
-    /// After so many transactions, new lists take the place of all. Long lists would make the run slow.
+    /// The number of transactions after which new lists replace all. Long lists would make the run slow.
     lifetime: u64,
 }
 

@@ -16,7 +16,7 @@ use crate::shape::one_of;
 use crate::verify::{RESOLVED, ask, until};
 use crate::workload::Worker;
 
-/// So many of a client's last visits get copies.
+/// A client's last 12 visits get copies.
 const RECENT: usize = 12;
 const SCRIPT: &str = "redis.call('incr', KEYS[2]) return redis.call('incr', KEYS[1])";
 

@@ -10,7 +10,7 @@ use quorate_base::NodeId;
 pub(super) const DAY_S: i64 = 86_400;
 /// Certificates that expire within this time are reported.
 const SOON_S: i64 = 14 * DAY_S;
-/// So many waiting replies are reported: twice the largest value, which a client needs a moment to read.
+/// Unread replies are reported from 128 MiB on: twice the largest value, which a client needs a moment to read.
 const UNREAD_MIB: u64 = 128;
 /// Memory is reported when keys that may not be evicted take so much of it.
 const MEMORY_PERCENT: u64 = 90;
@@ -53,7 +53,7 @@ pub enum Fault {
     Impaired(SickStatus),
     /// Keys that may not be evicted take so many percent of its memory.
     MemoryLow(u64),
-    /// So many MiB are left before it refuses writes.
+    /// The MiB that are left before it refuses writes.
     DiskLow(u64),
     ArchiveFails(String),
     /// The disk of its archive fills up within so many days.
@@ -64,7 +64,7 @@ pub enum Fault {
     SlowDisk(u64),
     /// Its round trips to this peer take at least so many milliseconds.
     SlowLink(NodeId, u64),
-    /// So many MiB of replies wait for clients to take them.
+    /// The MiB of replies that wait for clients to take them.
     UnreadReplies(u64),
     /// Within so many days.
     CertificateExpires(i64, Option<String>),

@@ -23,7 +23,7 @@ const THROTTLED_PERCENT: u64 = 25;
 const NETWORK_MS: Millis = 50;
 /// A round trip waits for a node's own tasks at most so many times.
 pub(super) const TURNS: u64 = 8;
-/// So many restarts are a loop, if the processes between them have ended within [`SHORT_LIFE_MS`].
+/// 3 restarts are a crash loop, if the processes between them have ended within [`SHORT_LIFE_MS`].
 pub(super) const RESTARTS: usize = 3;
 const SHORT_LIFE_MS: Millis = 60_000;
 /// A node may seem healthy only because it has no work. So its probation doubles if it falls sick again within the longest one.

@@ -137,7 +137,8 @@ impl Router {
         ))
     }
 
-    /// `begun` is a try that has been sent to this node already. Its answer counts even if the callers have given up since.
+    /// The retry loop. `begun` is a try that was already sent, with its node and time. Its answer counts even if the callers have given up
+    /// since.
     async fn keep_asking(
         &self,
         callers: &Callers,
@@ -170,11 +171,13 @@ impl Router {
                 Err(_) => {
                     callers.note_outage();
                     timeout = ask.time_after(timeout);
+                    // A timeout proves nothing: the try may have been executed, so it counts as sent.
                     (Failure::Unknown(self.silence(group, target)), true)
                 }
             };
             let is_overdue = Instant::now() >= deadline;
             let hint = match self.error_of(failure, ask, limit).await {
+                // `Busy` promises that nothing was executed, so it is returned only if no earlier try is in doubt.
                 GroupError::Busy if open.is_none() && is_overdue => return Err(RouteError::Busy),
                 GroupError::Busy => Some(target),
                 error @ (GroupError::NotFinal | GroupError::NoRoom(_)) => {
@@ -183,6 +186,7 @@ impl Router {
                 GroupError::NotLeader(hint) => hint.filter(|&node| node != target && search.follows_hint()),
                 GroupError::Unknown(why) | GroupError::Stopped(why) => {
                     self.unanswered().add(u64::from(sent && ask.is_for_callers()));
+                    // Once a try is in doubt, it stays so: no later failure shows that it wasn't executed.
                     open = sent.then(|| why.clone()).or(open);
                     last = why.into();
                     None

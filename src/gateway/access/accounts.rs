@@ -1,4 +1,4 @@
-//! The users of one version, ready to be asked, and the user of a connection.
+//! A compiled snapshot of the ACL users, and the user of a connection.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};

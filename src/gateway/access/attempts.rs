@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use quorate_base::bounds::FAILED_ORIGINS_MAX;
 
-/// So many failures of an address have no consequences.
+/// The first 10 failures of an address have no consequences.
 const FREE: u32 = 10;
 /// What each further one adds to the wait, and the longest wait.
 const STEP: Duration = Duration::from_millis(20);

@@ -1,4 +1,4 @@
-//! `QUORATE HALTED`, `SKIP` and `RETRY`: the replicas that a log entry has halted, and the two ways on.
+//! `QUORATE HALTED`, `SKIP` and `RETRY`: the replicas that a log entry has halted, and the commands to skip or retry that entry.
 
 use super::nodes::{field, int, word};
 use quorate_base::Reply;

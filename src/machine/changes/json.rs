@@ -10,9 +10,9 @@ use quorate_base::limits::JSON_PATH_BYTES_MAX;
 
 /// What a command counts for besides its arguments.
 const COMMAND_BYTES: usize = 32;
-/// So many members may be removed or inserted at a place of an array, besides the number by which its length changes.
+/// Up to 32 members may be removed or inserted at a place of an array, besides the number by which its length changes.
 const SHIFT_MAX: usize = 32;
-/// Only so many places are searched for that, so that a change of all members stays fast.
+/// Only 64 places are searched for that, so that a change of all members stays fast.
 const SEARCHES_MAX: usize = 64;
 
 pub(super) fn change(

@@ -10,7 +10,7 @@ use crate::values::zset::{self, Score};
 use crate::values::{Item, Kind, ValueRef, set};
 use quorate_base::Reply;
 
-/// So many lookups in a packed set cost less than a table.
+/// Up to 8 lookups, scanning a packed set is cheaper than building a hash table.
 const FEW: usize = 8;
 /// The most members of the first set that are compared with the other sets at a time. It limits the temporary memory.
 const BATCH_MAX: usize = 1 << 20;

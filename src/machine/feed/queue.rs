@@ -29,7 +29,7 @@ pub enum RecordBody {
     Whole(Vec<Change>),
     /// This shard's part of a transaction over shards. It may have no changes, since its reads order it too.
     Part(AttemptId, Vec<Change>),
-    /// So many shards were closed under this id. If all of them have this record, it is a state that the cluster had.
+    /// Says how many shards were closed under this id. If all of them have this record, it is a state that the cluster had.
     Cut {
         id: u64,
         shards: u16,

@@ -24,7 +24,7 @@ pub enum Condition {
     Whole { version: u64 },
     /// The key is a lock that is held with this fencing token.
     Held { key: Bytes, token: u64 },
-    /// So many moves have taken slots from the shard. Requests on whole shards have it: a gateway that doesn't know of a move would miss
+    /// How many moves have taken slots from the shard. Requests on whole shards have it: a gateway that doesn't know of a move would miss
     /// the keys that have left. If it doesn't hold, the answer is `Moved` and not `Conflict`. Without it, a request on the whole shard
     /// means 0.
     Given(u64),

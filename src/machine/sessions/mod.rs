@@ -155,6 +155,7 @@ impl<T: Record> Sessions<T> {
         now: Millis,
         rules: Rules,
     ) -> NumberState<'_, T> {
+        // Entries that were logged under the rules before 0.4.0 must evict the same sessions as they did then.
         let is_released = !lasts_under(rules);
         if is_released {
             self.make_room_as_released(now);

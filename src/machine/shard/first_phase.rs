@@ -24,6 +24,7 @@ impl Shard {
         let Body::Prepare(prepare) = &request.body else {
             return None;
         };
+        // A repeated prepare gets the stored vote, even after the deadline: the coordinator may have committed on the first yes.
         if let Some(vote) = self.earlier_vote(prepare.attempt) {
             return Some(vote);
         }
@@ -31,9 +32,11 @@ impl Shard {
             self.head.parked.join(first, ticket);
             return None;
         }
+        // Preparing now could revive an aborted attempt, or run a committed one twice. `Late` doesn't say which it was.
         if self.is_over(prepare.attempt) || self.is_past(prepare.deadline) {
             return Some(Response::Vote(Vote::No(No::Late)));
         }
+        // Kept votes count too: each prepared attempt becomes one at its commit, which can't be refused.
         let prepared = self.head.prepared.len() + self.head.kept.len();
         let full = PREPARED_MAX.is_reached(prepared) || PARKED_MAX.is_reached(self.head.parked.len());
         if full {
@@ -81,7 +84,7 @@ impl Shard {
         Some(owners.iter().all(|owner| self.may_wait_for(owner, prepare)))
     }
 
-    /// Whether the prepare may wait for the owner of a lock. It may if the owner is younger.
+    /// Whether the prepare may wait for the owner of a lock. It may if the owner is younger (wait-die), so waits form no cycle.
     fn may_wait_for(&self, owner: &AttemptId, prepare: &Prepare) -> bool {
         if mutant::is(Mutant::YoungerWaitsForOlder) {
             return true;

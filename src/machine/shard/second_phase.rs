@@ -45,6 +45,7 @@ impl Shard {
         if let Some(replies) = self.stored_vote(attempt) {
             return Response::Vote(Vote::Yes(replies.to_vec()));
         }
+        // The prepare may still be on its way. The asker aborts on this no, so that prepare must never get a yes.
         if self.head.finished.get(attempt).is_none() {
             self.rule_out(attempt, deadline);
         }
@@ -113,7 +114,7 @@ impl Shard {
         self.unlock(attempt, &intent.scope, applying);
     }
 
-    /// `prepared` is the attempt with the time of its prepare.
+    /// Applies an attempt's buffered writes. `prepared` is the attempt with the time of its prepare.
     fn write_for(
         &mut self,
         prepared: (AttemptId, Millis),
@@ -157,6 +158,7 @@ impl Shard {
         if stays_committed(before) {
             return;
         }
+        // An abort can overtake its prepare, which would then lock keys for an attempt that is over.
         self.remember_finished(attempt, deadline, commit);
         self.refuse_parked(attempt, applying);
     }
@@ -186,7 +188,7 @@ impl Shard {
 
 /// Whether a further commit or abort of an attempt has no effect, because it was committed `before`.
 ///
-/// An abort may follow a commit: this shard asks for the decision, and receives the commit on another way. Meanwhile the coordinator
+/// An abort may follow a commit: this shard asks for the decision, and receives the commit as a `Finish`. Meanwhile the coordinator
 /// forgets its record, and answers the question with "abort", which is meant for prepared attempts only.
 fn stays_committed(before: bool) -> bool {
     !mutant::is(Mutant::AbortAfterCommit) && before

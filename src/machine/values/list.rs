@@ -212,7 +212,7 @@ pub(crate) struct Overlap {
 /// imbl doesn't tell which subtrees two vectors share. So a long overlap is compared only until the differences that were found account
 /// for the difference of the digests. After pushes and pops that is the case at once.
 pub(crate) fn overlap(before: ValueRef<'_>, after: ValueRef<'_>, most: usize) -> Option<Overlap> {
-    /// So many elements at the right end are compared first, and whatever the digests say.
+    /// The 1,024 elements at the right end are compared first, and whatever the digests say.
     const TAIL: usize = 1024;
     let (old, new) = (sequence(before)?, sequence(after)?);
     let shift = new.first.wrapping_sub(old.first);

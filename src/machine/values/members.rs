@@ -364,7 +364,7 @@ impl<V: MemberValue> Members<V> {
                 return Some((&member.name, value));
             }
         }
-        // So many misses mean that somebody has chosen names with similar hashes. Any member will do.
+        // All tries have missed, so somebody has chosen names with similar hashes. Any member will do.
         let first = self.starting_at(random()).next();
         let (member, value) = first.or_else(|| self.tree.get_min().map(|(m, w)| (m, w)))?;
         Some((&member.name, value))

@@ -15,7 +15,7 @@ use quorate_host::elsewhere;
 use quorate_machine::{Batch, Command, Request, Touches};
 use quorate_storage::Journal;
 
-/// So many commands are listed, and beyond those the first of each name.
+/// The first 16 commands are listed, and beyond those the first of each name.
 const COMMANDS_MAX: usize = 16;
 const KEYS_MAX: usize = 4;
 const KEY_BYTES_MAX: usize = 128;

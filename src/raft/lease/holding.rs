@@ -64,6 +64,7 @@ impl LeaseState {
     fn valid_lease(&self, shared: &Shared, options: &LeaseOptions) -> Option<(&Lease, Duration)> {
         let lease = self.lease.as_ref()?;
         let age = (options.uptime)().saturating_sub(lease.asked);
+        // The promises were a quorum of the members at that time, so any membership change ends the lease.
         (age < lease_time() && Arc::ptr_eq(&lease.members, &shared.members.now())).then_some((lease, age))
     }
 }
@@ -189,6 +190,7 @@ impl Group {
         let vote: Vote = format::decode(&encoded).ok()?;
         let (members, leader) = (shared.members.now(), vote.leader_id.node_id);
         let leads = leader == shared.node;
+        // A leader whose vote is from before its restart may have lost committed entries (`Leadership::was_found`).
         let is_entitled = if leads {
             !inner.leadership.was_found(&encoded)
         } else {
@@ -274,6 +276,7 @@ impl Group {
             let seen = match state.machine.read(read, now, applied) {
                 ReadOutcome::Ready(seen) => seen,
                 ReadOutcome::Locked => state.machine.read_committed(read, now)?,
+                // Only the leader's reader can log the expiry, which has to come before the answer.
                 ReadOutcome::Expired => return None,
             };
             shared.pace.note_use();

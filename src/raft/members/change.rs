@@ -30,9 +30,9 @@ const STEP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How far a change of a group's members is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Changing {
-    /// The new replica is being sent the state and the log. It lacks so many entries and, by an estimate, bytes.
+    /// The new replica is being sent the state and the log. Contains how many entries it lacks, and an estimate of their bytes.
     Adds { entries: u64, bytes: u64 },
-    /// The log is being told of other members.
+    /// A membership change is in the log, but not finished yet.
     Joint,
     /// The leader itself has to go, so this node is taking over, or will as soon as it has the whole log.
     HandsOver { to: NodeId },
@@ -84,6 +84,7 @@ fn next_step(
     is_current: impl Fn(NodeId) -> bool,
 ) -> Step {
     let voters = members.next_voters();
+    // A joint configuration is finished whatever was asked for. A leader that it removes leaves that to its successor.
     if members.is_joint() {
         return if voters.contains(&me) {
             Step::Finish
@@ -94,6 +95,7 @@ fn next_step(
     let add = to.filter(|node| !voters.contains(node));
     match add {
         Some(node) if !members.learners().contains(&node) => return Step::AddLearner(node),
+        // A voter that lags would count towards the quorum's size without helping to commit.
         Some(node) if !is_current(node) => return Step::CatchUp(node),
         _ => {}
     }

@@ -1,4 +1,5 @@
-//! A request on its way to an answer ([`Job`]). Each turn of its loop (`request_loop.rs`) is [`Job::classify`], an attempt, and [`Job::after`].
+//! A request on its way to an answer ([`Job`]). Each turn of its loop (`request_loop.rs`) is [`Job::classify`], an attempt, and
+//! [`Job::after`].
 //!
 //! A job is tried again only if its last attempt is known to have had no effect. An unknown outcome ends the loop, so no request runs twice.
 

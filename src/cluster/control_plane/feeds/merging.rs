@@ -24,7 +24,7 @@ use quorate_txn::feed::Merger;
 
 /// How often the timers below are checked, and the pause after a failure.
 const TICK: Duration = Duration::from_millis(100);
-/// After so long without changes, a survey looks whether a mark can follow.
+/// After 100 ms without changes, a survey looks whether a mark can follow.
 const QUIET: Duration = Duration::from_millis(100);
 /// A feed that has had no mark for so long gets one by a cut, which stops all writes for some milliseconds.
 const UNMARKED: Duration = Duration::from_secs(30);

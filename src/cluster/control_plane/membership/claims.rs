@@ -207,7 +207,8 @@ impl<'a> Claimants<'a> {
                 biased;
                 Some(heard) = calls.next() => {
                     // Peers dial this port too, in vain so far.
-                    if let Some(claim) = Result::<bytes::Bytes, io::Error>::ok(heard).and_then(|message| MembershipClaim::decode(&message)) {
+                    let message = Result::<bytes::Bytes, io::Error>::ok(heard);
+                    if let Some(claim) = message.and_then(|message| MembershipClaim::decode(&message)) {
                         self.note(claim);
                     }
                 }

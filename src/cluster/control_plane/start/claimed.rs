@@ -1,4 +1,4 @@
-//! Ends a node that has created a cluster in the place of its earlier one, when that one claims it (`membership/claims.rs`). Clients must not
+//! Stops a wiped node that bootstrapped a new cluster while its old one still runs (`membership/claims.rs`). Clients must not
 //! find two databases at one cluster's addresses. That takes a node whose config names no other, and which has lost both its disk and its
 //! `--existing` while all others were down: nothing tells it from a new machine.
 //!

@@ -1,8 +1,8 @@
 //! Runs clients' requests ([`Execution`]): finds the shards of the keys, and reads or writes them atomically, on the route that
 //! [`Job::classify`] chooses.
 //!
-//! [`Executor`] takes each request through the loop in `txn/request_loop.rs`. Each component holds only components from the rows below its own,
-//! or from its left. `node/parts.rs` builds them.
+//! [`Executor`] takes each request through the loop in `txn/request_loop.rs`. Each component holds only components from the rows below its
+//! own, or from its left. `node/parts.rs` builds them.
 //!
 //! | where | components | job |
 //! |---|---|---|

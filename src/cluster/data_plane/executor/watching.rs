@@ -33,9 +33,9 @@ use quorate_machine::key_table::key_hash;
 /// A connection whose turn has run out takes none for this long. It doubles each time, and halves with each turn that it ends itself.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
-/// After so many losses in a row, a connection makes the keys disputed that keep changing, however slow it is and whatever it writes.
+/// After 3 lost `EXEC`s in a row, a connection marks the keys that keep changing as disputed, however slow it is and whatever it writes.
 const LOSSES: u8 = 3;
-/// After so many turns in a row without an `EXEC`, it takes no more. One that reads before its `WATCH` needs two until it gets a retry.
+/// After 4 turns in a row without an `EXEC`, it takes no more. One that reads before its `WATCH` needs two until it gets a retry.
 const UNUSED_MAX: u8 = 4;
 /// A retry is *at once* if it comes within this part of the limit.
 const RETRY_PART: u32 = 4;

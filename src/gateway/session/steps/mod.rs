@@ -58,7 +58,7 @@ const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME 
 
 /// How a step ends.
 enum StepOutcome {
-    /// So many requests are answered. With none, the next step tries again.
+    /// The number of requests that are answered. With none, the next step tries again.
     Done(usize),
     /// The library sees the end of its connection.
     End,

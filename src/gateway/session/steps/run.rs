@@ -25,7 +25,7 @@ use quorate_machine::gateway_commands::Effect;
 
 /// How often a client with an open step hears from this node.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
-/// After so many aborted steps in a row, the library gets the error. The pause after each grows by this much.
+/// After 10 aborted steps in a row, the library gets the error. The pause after each grows by `ABORT_PAUSE`.
 pub(super) const ABORTS_MAX: usize = 10;
 const ABORT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -361,10 +361,14 @@ impl Session {
             .find_map(|request| doors.check(users, login, request).err());
         match refused {
             None if !steps.state.is_bound => Ok(()),
-            Some(refused) if refused.is_temporary() => Err(StepOutcome::Elsewhere("CLUSTERDOWN this node can't check the user's rights now".into())),
+            Some(refused) if refused.is_temporary() => Err(StepOutcome::Elsewhere(
+                "CLUSTERDOWN this node can't check the user's rights now".into(),
+            )),
             _ if login.is_stranger => Err(StepOutcome::Fail("NOAUTH Authentication required.".into())),
             _ if steps.fence(&self.node).await? => Err(instead),
-            _ => Err(StepOutcome::Fail("the step was committed, but its replies can't be given to a subscriber, or to a user that may not run all of it".into())),
+            _ => Err(StepOutcome::Fail(
+                "the step was committed, but its replies can't be given to a subscriber, or to a user that may not run all of it".into(),
+            )),
         }
     }
 

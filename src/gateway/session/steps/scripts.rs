@@ -25,7 +25,7 @@ const NOTED_MAX: usize = 256;
 /// What this node knows of scripts that the library can't find.
 #[derive(Default)]
 pub(super) struct Missed {
-    /// So many bytes of [`State::scripts`] are from before the failover. Other scripts can have gone only by `SCRIPT FLUSH`.
+    /// The number of bytes of [`State::scripts`] that are from before the failover. Other scripts can have gone only by `SCRIPT FLUSH`.
     inherited: usize,
     /// The first digits of the script for which the library has last got `NOSCRIPT`.
     last: Option<Bytes>,

@@ -13,9 +13,9 @@ use quorate_base::{Millis, Mutant, mutant};
 #[derive(Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct State {
-    /// So many unconsumed requests are answered already. They are an open transaction.
+    /// The number of unconsumed requests that are answered already. They are an open transaction.
     pub queued: usize,
-    /// So many of the next requests share no transaction, since they were refused together.
+    /// The number of upcoming requests that share no transaction, since they were refused together.
     pub apart: usize,
     /// Steps that were aborted since the last reply.
     pub aborts: usize,

@@ -13,7 +13,7 @@ use crate::values::{Kind, Packed, Value};
 use quorate_base::database::shown;
 use quorate_base::{Millis, Mutant, Reply, codec, mutant};
 
-/// So many marks in a row may outlast the retention. Each backup adds one to a feed without changes.
+/// Up to 1,024 marks in a row may outlast the retention. Each backup adds one to a feed without changes.
 const OLD_MARKS_MAX: usize = 1024;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -33,7 +33,7 @@ const AGAIN: Duration = Duration::from_millis(20);
 /// Slots are closed once a copy has so few changes, or after this many copies: keys may be written as fast as they are sent.
 const FEW: usize = 1000;
 const COPIES_MAX: usize = 10;
-/// So many copies pause for clients. Later ones don't, so that they catch up with the writes.
+/// The first 2 copies pause for clients. Later ones don't, so that they catch up with the writes.
 const GENTLE_COPIES: usize = 2;
 /// Time for transactions on closed slots to end. Clients can't write the slots meanwhile, so it is short at first. It doubles with each
 /// try, since every transaction may take longer on slow disks and links.
