@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::Command;
 use super::arrangement::Arrangement;
 use super::commands::{Lend, Redo, Touches};
 use super::key_table::KeyTable;
@@ -15,7 +16,6 @@ use super::keyspace::Keyspace;
 use super::overlay::Overlay;
 use super::values::ValueRef;
 use super::writes::{Writes, moved};
-use super::{Command, Rules};
 use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::slot::slot_of;
 use quorate_base::{Millis, Reply};
@@ -58,7 +58,7 @@ fn has_one_key(command: &Command) -> bool {
 }
 
 /// Commands that repeat what `command` has done. `None`: there are none, or they would cost as much as the values.
-fn steps_for(command: &Command, reply: &Reply, rules: Rules) -> Option<Vec<Command>> {
+fn steps_for(command: &Command, reply: &Reply) -> Option<Vec<Command>> {
     if reply.is_error() {
         return None;
     }
@@ -68,7 +68,7 @@ fn steps_for(command: &Command, reply: &Reply, rules: Rules) -> Option<Vec<Comma
     }
     // The others depend on the time or on several keys, which only `Redo` provides for.
     match command {
-        _ if rules < Rules::REDO || command.is_unrepeatable() => None,
+        _ if command.is_unrepeatable() => None,
         _ if has_one_key(command) => Some(vec![command.clone()]),
         Command::Call(call) => Some(call.shares()?.0.map(|(_, share)| share).collect()),
         Command::Rename { .. } | Command::Move { .. } | Command::Copy(_) => {
@@ -90,7 +90,7 @@ impl Effects {
         if written.is_empty() {
             return;
         }
-        match steps_for(command, reply, view.rules()) {
+        match steps_for(command, reply) {
             Some(steps) => self.steps.extend(steps),
             None => self.replaced.extend(written),
         }
@@ -191,15 +191,10 @@ impl Effects {
         groups
     }
 
-    /// The commands to commit. `now` has the new values, and the commands ran at `time`. Also returns the keys whose events their shards
-    /// publish. There are none under [`Rules::REDO`].
+    /// The commands to commit. `now` has the new values, and the commands ran at `time`.
     #[must_use]
-    pub fn commit(self, now: &Keyspace, time: Millis) -> (Vec<Command>, BTreeSet<Bytes>) {
-        self.commit_of(
-            |key| now.get(key).map(|it| (it.value(), it.expires())),
-            now.rules,
-            time,
-        )
+    pub fn commit(self, now: &Keyspace, time: Millis) -> Vec<Command> {
+        self.commit_of(|key| now.get(key).map(|it| (it.value(), it.expires())), time)
     }
 
     /// As [`Effects::commit`], with a function for the new value and expiry of a key.
@@ -207,10 +202,9 @@ impl Effects {
     pub fn commit_of<'a>(
         mut self,
         now: impl Fn(&[u8]) -> Option<(ValueRef<'a>, Option<Millis>)>,
-        rules: Rules,
         time: Millis,
-    ) -> (Vec<Command>, BTreeSet<Bytes>) {
-        let (mut all, mut repeated) = (Vec::new(), BTreeSet::new());
+    ) -> Vec<Command> {
+        let mut all = Vec::new();
         if !self.databases.is_unchanged() {
             all.push(Command::Arrange(std::mem::take(&mut self.databases)));
         }
@@ -221,16 +215,13 @@ impl Effects {
                     let value = now(&key).map(|(value, expires)| (value.to_value(), expires));
                     all.push(Command::Put { key, value });
                 }
-            } else if rules >= Rules::REDO {
+            } else {
                 let (keys, commands) = (group.keys, group.steps);
                 all.push(Command::Redo(Arc::new(Redo { keys, time, commands })));
-            } else {
-                all.extend(group.steps);
-                repeated.extend(group.keys);
             }
         }
         all.append(&mut self.loans);
-        (all, repeated)
+        all
     }
 }
 

@@ -35,132 +35,128 @@ impl Rules {
     /// Options and types of Redis 8: `AGGREGATE COUNT`; in `XADD` and `XTRIM` how to treat references (`KEEPREF`, `DELREF`, `ACKED`), in
     /// `XADD` idempotent producers, in `XREAD` the id `+`. `RESTORE` accepts hashes with fields that expire and the streams of Redis 8.
     pub const REDIS_8: Rules = Rules(2);
-    /// A condition on a whole shard fails if a key has expired since, also before it is removed. Of the same release as [`Rules::REDIS_8`].
+    /// A condition on a whole shard fails if a key has expired since, also before it is removed.
     pub(crate) const EXPIRY_IS_CHANGE: Rules = Rules::REDIS_8;
     /// Slots move from one shard to another. The release that has brought this is the one of [`Rules::REDIS_8`].
     pub const MOVING_SLOTS: Rules = Rules::REDIS_8;
-    /// Once a reply to a request was left out because it was too large, the request's further reads of large values don't run. Of the same
-    /// release as [`Rules::REDIS_8`].
+    /// Once a reply to a request was left out because it was too large, the request's further reads of large values don't run.
     pub(crate) const LARGE_READS_END: Rules = Rules::REDIS_8;
     /// The writes of a transaction over shards get the version of its prepare, which [`Command::Stamp`] tells.
     pub const STAMPS: Rules = Rules(3);
-    /// The command `MRESTORE`. Of the same release as [`Rules::STAMPS`].
+    /// The command `MRESTORE`.
     pub const MRESTORE: Rules = Rules::STAMPS;
     /// A request whose reply would be too large has no effect, and a shard may answer only the first commands of a pipeline. All nodes
     /// know [`Read::Pipeline`](super::Read::Pipeline).
     pub const WHOLE_REPLIES: Rules = Rules(4);
-    /// Removals are recorded by a hash of the whole key instead of by slot. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// Removals are recorded by a hash of the whole key instead of by slot.
     pub(crate) const REMOVALS_BY_HASH: Rules = Rules::WHOLE_REPLIES;
-    /// [`RequestOption::ScriptTime`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`RequestOption::ScriptTime`].
     pub const SCRIPT_TIME: Rules = Rules::WHOLE_REPLIES;
-    /// Changes of the map and of the users may have numbers. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// Changes of the map and of the users may have numbers.
     pub const NUMBERED_CHANGES: Rules = Rules::WHOLE_REPLIES;
-    /// [`Body::Settings`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Body::Settings`].
     pub const STORED_SETTINGS: Rules = Rules::WHOLE_REPLIES;
-    /// [`Body::Recovered`] and [`SlotStep::Repair`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Body::Recovered`] and [`SlotStep::Repair`].
     pub const RECOVERY: Rules = Rules::WHOLE_REPLIES;
-    /// [`Body::Feeds`] and [`Command::Feed`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Body::Feeds`] and [`Command::Feed`].
     pub const FEEDS: Rules = Rules::WHOLE_REPLIES;
-    /// [`Command::Publish`], and coordinators publish the messages of their transactions. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Command::Publish`], and coordinators publish the messages of their transactions.
     pub const ORDERED_MESSAGES: Rules = Rules::WHOLE_REPLIES;
     /// [`Command::Redo`] and [`RequestOption::AllowsOom`], and [`Command::Put`] records the removal of an absent key and stores an expired
-    /// one. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// one.
     pub const REDO: Rules = Rules::WHOLE_REPLIES;
-    /// [`Body::StageBatch`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Body::StageBatch`].
     pub const NUMBERED_BATCHES: Rules = Rules::WHOLE_REPLIES;
     /// Long strings that are changed in part become [`Value::Chunked`](crate::values::Value::Chunked), hashes stay packed as long as in
-    /// Redis, and `MEMORY USAGE` tells the size of compact keys. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// Redis, and `MEMORY USAGE` tells the size of compact keys.
     pub const COMPACT_VALUES: Rules = Rules::WHOLE_REPLIES;
-    /// [`Body::Used`], and snapshots may have the uses of keys. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Body::Used`], and snapshots may have the uses of keys.
     pub const SHARED_USES: Rules = Rules::WHOLE_REPLIES;
     /// Consumer groups count entries and record consumers as in Redis 8, and streams have what queues need: acknowledgements as conditions,
-    /// delayed entries and dead letters. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// delayed entries and dead letters.
     pub const QUEUES: Rules = Rules::WHOLE_REPLIES;
-    /// [`MapChange::Replicas`], and coordinators for nodes that join. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`MapChange::Replicas`], and coordinators for nodes that join.
     pub const REPLICAS: Rules = Rules::WHOLE_REPLIES;
     /// Options of Redis 8.8 and Valkey 9.1: `HSCAN … NOVALUES`, `ZSCAN … NOSCORES`, `BITOP DIFF` and its siblings, `BITCOUNT` without an
-    /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// end, `HSETEX … NX | XX`, and `GEOSEARCH … BYPOLYGON`.
     pub(crate) const VALKEY_9: Rules = Rules::WHOLE_REPLIES;
-    /// JSON documents and their commands. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// JSON documents and their commands.
     pub const JSON: Rules = Rules::WHOLE_REPLIES;
-    /// [`RequestOption::Yield`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`RequestOption::Yield`].
     pub const YIELDS: Rules = Rules::WHOLE_REPLIES;
-    /// [`Condition::At`] and [`Condition::Digest`]. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// [`Condition::At`] and [`Condition::Digest`].
     pub const TIMED_COMMITS: Rules = Rules::WHOLE_REPLIES;
     /// `LREM` and `LINSERT` renumber the elements towards the nearer end of a large list, instead of the right one, which gives another
-    /// digest. Of the same release as [`Rules::WHOLE_REPLIES`].
+    /// digest.
     pub(crate) const LISTS_SHIFT_NEARER_END: Rules = Rules::WHOLE_REPLIES;
     /// The rules of release 0.3.0.
     pub const RELEASE_0_3: Rules = Rules(5);
-    /// [`RequestOption::ScriptTime`] doesn't advance replicated time. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`RequestOption::ScriptTime`] doesn't advance replicated time.
     pub(crate) const ONLY_LEADERS_SET_TIME: Rules = Rules::RELEASE_0_3;
-    /// [`Body::Withdraw`] refuses a request that waits for a lock. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`Body::Withdraw`] refuses a request that waits for a lock.
     pub(crate) const PARKED_WITHDRAWN: Rules = Rules::RELEASE_0_3;
-    /// [`Body::Room`], and subcommands that free memory run when it is full. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`Body::Room`], and subcommands that free memory run when it is full.
     pub const ROOM: Rules = Rules::RELEASE_0_3;
-    /// A command stops with an error as soon as its reply is too large. Of the same release as [`Rules::RELEASE_0_3`].
+    /// A command stops with an error as soon as its reply is too large.
     pub(crate) const LARGE_REPLIES_STOP: Rules = Rules::RELEASE_0_3;
-    /// A range of names in a sorted set with different scores depends only on the members. Of the same release as [`Rules::RELEASE_0_3`].
+    /// A range of names in a sorted set with different scores depends only on the members.
     pub(crate) const NAMES_BY_RANK: Rules = Rules::RELEASE_0_3;
-    /// Two nodes may have two replicas. Of the same release as [`Rules::RELEASE_0_3`].
+    /// Two nodes may have two replicas.
     pub const PAIRS: Rules = Rules::RELEASE_0_3;
-    /// [`MapChange::Emptied`]. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`MapChange::Emptied`].
     pub const NEW_NONCES: Rules = Rules::RELEASE_0_3;
-    /// [`RequestOption::Segments`]. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`RequestOption::Segments`].
     pub const SEGMENTS: Rules = Rules::RELEASE_0_3;
-    /// [`RequestOption::Unrecorded`]. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`RequestOption::Unrecorded`].
     pub const UNRECORDED_READS: Rules = Rules::RELEASE_0_3;
-    /// An error that only quotes the words of a limit stops no other command. Of the same release as [`Rules::RELEASE_0_3`].
+    /// An error that only quotes the words of a limit stops no other command.
     pub(crate) const EXACT_LIMITS: Rules = Rules::RELEASE_0_3;
     /// Large changes wait for feeds in pieces, and marks stay as long as the next change. The feed of replicas is registered, gets `RENAME`,
-    /// `MOVE` and `COPY`, and doesn't count as used memory. Of the same release as [`Rules::RELEASE_0_3`].
+    /// `MOVE` and `COPY`, and doesn't count as used memory.
     pub const LEAN_FEEDS: Rules = Rules::RELEASE_0_3;
     /// [`RequestOption::Watch`], [`RequestOption::Renewed`] and [`Condition::Entries`].
     /// A `BITFIELD` that changes nothing writes nothing, and `MSETEX` and `HSETEX` with a
-    /// time in the past write an absent key. Of the same release as [`Rules::RELEASE_0_3`].
+    /// time in the past write an absent key.
     pub const EXACT_WATCHES: Rules = Rules::RELEASE_0_3;
-    /// [`Command::Lend`] and [`Command::Loan`]. Of the same release as [`Rules::RELEASE_0_3`].
+    /// [`Command::Lend`] and [`Command::Loan`].
     pub const LOANS: Rules = Rules::RELEASE_0_3;
-    /// The native form of values, the feed of standbys, and their commands. Of the same release as [`Rules::RELEASE_0_3`].
+    /// The native form of values, the feed of standbys, and their commands.
     pub const STANDBYS: Rules = Rules::RELEASE_0_3;
     /// All nodes know the setting `never-evict`, reserved keys are not flushed or swapped, and short ones can be updated in a full memory.
-    /// Of the same release as [`Rules::RELEASE_0_3`].
     pub const PROTECTED_KEYS: Rules = Rules::RELEASE_0_3;
     /// The rules of release 0.4.0.
     pub const RELEASE_0_4: Rules = Rules(6);
-    /// Reply tables drop no live session, sessions end and have owners, and they keep their age when they move (`sessions/`). Of the same
-    /// release as [`Rules::RELEASE_0_4`].
+    /// Reply tables drop no live session, sessions end and have owners, and they keep their age when they move (`sessions/`).
     pub const LASTING_SESSIONS: Rules = Rules::RELEASE_0_4;
-    /// Feeds compare only the ends of a large list whose middle hasn't changed. Of the same release as [`Rules::RELEASE_0_4`].
+    /// Feeds compare only the ends of a large list whose middle hasn't changed.
     pub(crate) const LIST_ENDS_COMPARED: Rules = Rules::RELEASE_0_4;
-    /// The feed of Redis replicas gets the messages of [`Command::Publish`]. Of the same release as [`Rules::RELEASE_0_4`].
+    /// The feed of Redis replicas gets the messages of [`Command::Publish`].
     pub const REPLICATED_MESSAGES: Rules = Rules::RELEASE_0_4;
-    /// A coordinator's attempt numbers may wrap around within a term. Of the same release as [`Rules::RELEASE_0_4`].
+    /// A coordinator's attempt numbers may wrap around within a term.
     pub(crate) const WRAPPING_ATTEMPTS: Rules = Rules::RELEASE_0_4;
-    /// Only the shard that has a request's keys refuses a client's number for good. Of the same release as [`Rules::RELEASE_0_4`].
+    /// Only the shard that has a request's keys refuses a client's number for good.
     pub(crate) const OWNERS_GIVE_UP: Rules = Rules::RELEASE_0_4;
-    /// Shards tell each [`RetryReason`]. Of the same release as [`Rules::RELEASE_0_4`].
+    /// Shards tell each [`RetryReason`].
     const RETRY_REASONS: Rules = Rules::RELEASE_0_4;
-    /// [`Yield::Joined`]. Of the same release as [`Rules::RELEASE_0_4`].
+    /// [`Yield::Joined`].
     pub const JOINED_WRITES: Rules = Rules::RELEASE_0_4;
-    /// Each request of a log entry has its own random numbers. Of the same release as [`Rules::RELEASE_0_4`].
+    /// Each request of a log entry has its own random numbers.
     pub(crate) const SEED_PER_REQUEST: Rules = Rules::RELEASE_0_4;
-    /// [`Condition::Value`], and a [`Command::Redo`] inside another. All nodes know `BEGIN`. Of the same release as [`Rules::RELEASE_0_4`].
+    /// [`Condition::Value`], and a [`Command::Redo`] inside another. All nodes know `BEGIN`.
     pub const INTERACTIVE: Rules = Rules::RELEASE_0_4;
-    /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes. Of the same release as [`Rules::RELEASE_0_4`].
+    /// A reserved key can be updated with 64 KiB in a full memory, not only with 128 bytes.
     pub(crate) const LEDGERS: Rules = Rules::RELEASE_0_4;
-    /// [`MoveReason::Sick`]. Of the same release as [`Rules::RELEASE_0_4`].
+    /// [`MoveReason::Sick`].
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The rules of release 0.5.0.
     pub const RELEASE_0_5: Rules = Rules(7);
-    /// [`RequestOption::SharedTime`]. Of the same release as [`Rules::RELEASE_0_5`].
+    /// [`RequestOption::SharedTime`].
     pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
-    /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries. Of the same release as [`Rules::RELEASE_0_5`].
+    /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries.
     pub const CLAIMED_LOANS: Rules = Rules::RELEASE_0_5;
-    /// A lock with `SESSION` knows its connection ([`Value::SessionLock`](crate::values::Value::SessionLock)). Of the same release as
-    /// [`Rules::RELEASE_0_5`].
+    /// A lock with `SESSION` knows its connection ([`Value::SessionLock`](crate::values::Value::SessionLock)).
     pub const LOCK_HOLDERS: Rules = Rules::RELEASE_0_5;
-    /// The layout in a record may have pages of `SCAN`. Of the same release as [`Rules::RELEASE_0_5`].
+    /// The layout in a record may have pages of `SCAN`.
     pub const RECORDED_PAGES: Rules = Rules::RELEASE_0_5;
     /// The newest rules that this program knows.
     pub const NEWEST: Rules = Rules::RELEASE_0_5;

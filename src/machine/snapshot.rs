@@ -9,7 +9,7 @@ use super::feed::{self, Queues};
 use super::keyspace::{FrozenDatabase, Key, Keyspace, Object, Record, Slot, Value};
 use super::map::ClusterMap;
 use super::members::Claims;
-use super::sessions::{Record as SessionRecord, SessionSection};
+use super::sessions::SessionSection;
 use super::settings::StoredSettings;
 use super::shard::{Answered, Head, Shard};
 use super::slots::SlotState;

@@ -135,7 +135,7 @@ impl Scratch {
         }
         if let Some((commands, transactions)) = &mut self.apart {
             let first = commands.len();
-            commands.extend(own.commit(&self.keyspace, self.now).0);
+            commands.extend(own.commit(&self.keyspace, self.now));
             transactions.push(Transaction {
                 commands: first..commands.len(),
                 is_strict: false,
@@ -160,13 +160,11 @@ impl Scratch {
     /// The commands to commit, and the events and messages that go with them.
     #[must_use]
     pub fn commit(&mut self) -> (Vec<Command>, Vec<Publication>) {
-        if let Some((commands, _)) = &mut self.apart {
-            return (std::mem::take(commands), std::mem::take(&mut self.published));
-        }
-        let (commands, repeated) = std::mem::take(&mut self.effects).commit(&self.keyspace, self.now);
-        let mut published = std::mem::take(&mut self.published);
-        published.retain(|one| !matches!(one, Publication::Event(notice) if repeated.contains(&notice.key)));
-        (commands, published)
+        let commands = match &mut self.apart {
+            Some((commands, _)) => std::mem::take(commands),
+            None => std::mem::take(&mut self.effects).commit(&self.keyspace, self.now),
+        };
+        (commands, std::mem::take(&mut self.published))
     }
 
     /// In place of [`Scratch::commit`].

@@ -229,12 +229,6 @@ pub fn verdict(facts: &Facts) -> Verdict {
     }
 }
 
-/// As [`NodeVerdict::labels`], for a node of which only this is known.
-#[must_use]
-pub fn labels_of(report: &Report) -> Vec<String> {
-    labels(&faults::of_report(report))
-}
-
 fn labels(faults: &[Fault]) -> Vec<String> {
     let mut labels: Vec<String> = faults.iter().filter_map(Fault::label).collect();
     labels.dedup();

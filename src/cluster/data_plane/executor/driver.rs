@@ -106,9 +106,7 @@ impl<'a> Serving<'a> {
         Box::pin(async move {
             let asked = WriteOptions::of(&self.job.request, &mut self.limit);
             if self.job.is_computed() && !self.job.is_guest() {
-                if !was_computed && let Some(result) = self.begin_computing(&asked).await.transpose() {
-                    return Next::Answer(result);
-                }
+                self.job.is_alone |= !was_computed && self.executor.planner.is_split(&self.job);
                 self.executor.key_turns.let_pass_if_read(&mut self.job);
             }
             match route {
@@ -123,15 +121,6 @@ impl<'a> Serving<'a> {
                 _ => self.attempt_alone(route, &asked).await,
             }
         })
-    }
-
-    /// Returns the outcome of an earlier copy, if a shard has recorded one. The number's coordinator wouldn't see that.
-    async fn begin_computing(&mut self, asked: &WriteOptions<'_>) -> Result<Option<Outcome>> {
-        self.job.is_alone |= self.executor.planner.is_split(&self.job);
-        if self.job.number.is_none() {
-            return Ok(None);
-        }
-        Box::pin(self.executor.records.recall_from_shards(&self.job, asked)).await
     }
 
     async fn attempt_alone(&mut self, route: Route, asked: &WriteOptions<'_>) -> Next {

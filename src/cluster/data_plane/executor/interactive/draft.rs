@@ -189,7 +189,7 @@ impl Draft {
     }
 
     /// The request that commits it. It has no commands if there is nothing to commit.
-    pub(super) fn take_commit(&mut self, rules: Rules, events: Events) -> Execution {
+    pub(super) fn take_commit(&mut self, events: Events) -> Execution {
         let value_of = |key: &[u8]| {
             let (value, expires) = self.values.get(key)?.as_ref()?;
             Some((value.view(), *expires))
@@ -200,7 +200,7 @@ impl Draft {
         };
         let conditions = self.conditions().into_iter().filter(is_checked).collect();
         let time = self.first_time.unwrap_or_default();
-        let (mut commands, _) = std::mem::take(&mut self.effects).commit_of(value_of, rules, time);
+        let mut commands = std::mem::take(&mut self.effects).commit_of(value_of, time);
         commands.extend(self.checks.iter().filter(|check| check.is_write()).cloned());
         let messages = Publication::messages(std::mem::take(&mut self.published), events);
         if !messages.is_empty() {

@@ -214,7 +214,7 @@ impl Drafts {
                 .settings
                 .selected_events()
                 .unwrap_or(Events::from_code(0));
-            let mut request = draft.take_commit(self.reads.planner.agreed_rules(), events);
+            let mut request = draft.take_commit(events);
             if request.commands.is_empty() {
                 watching.abandon();
                 watching.note_exec(false);

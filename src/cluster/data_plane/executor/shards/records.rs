@@ -53,69 +53,6 @@ impl Records {
         }
     }
 
-    /// Looks for the record on the shards of the job's keys, where the first release stored those of scripts that touched a single shard.
-    pub(crate) async fn recall_from_shards(
-        &self,
-        job: &Job,
-        asked: &WriteOptions<'_>,
-    ) -> Result<Option<Outcome>> {
-        let Some((id, _)) = job.request.id else {
-            return Ok(None);
-        };
-        let ring = self.planner.ring();
-        let keys = job
-            .keys
-            .iter()
-            .map(|key| &key[..])
-            .chain(job.keys.is_empty().then_some(&[][..]));
-        let mut shards: BTreeSet<u16> = keys.map(|key| ring.shard_of(key)).collect();
-        shards.retain(|&shard| self.may_have_old_record(shard, id));
-        let looks = shards.into_iter().map(|shard| async move {
-            (
-                shard,
-                self.status_in(GroupId::Shard(shard), id, asked.deadline).await,
-            )
-        });
-        for (shard, seen) in join_all(looks).await {
-            let seen = seen?;
-            if is_unknown(&seen) {
-                continue;
-            }
-            // The shard knows the number, so it returns the recorded replies and runs nothing.
-            let recorded = self.writer.write_one(shard, &[], &Terms::default(), asked).await;
-            // A lookup has the number refused by all shards, also while the coordinator commits it. Only that one can tell.
-            if matches!(
-                (&seen, &recorded),
-                (Seen::Request(Fate::Refused), Err(Error::Retry(_)))
-            ) {
-                continue;
-            }
-            return match recorded? {
-                ShardOutcome::Replies(replies) => Ok(Some(Outcome::Replies(Optimistic::replies(replies)))),
-                ShardOutcome::Conflict => Err(Error::RolledBack(Rollback::KeysChanged)),
-                ShardOutcome::Failed(failed) => {
-                    let failed = Optimistic::failed(&Optimistic::replies(vec![failed.reply]));
-                    Ok(failed.map(|(at, reply)| Outcome::Failed(at, reply)))
-                }
-                // There is no record any more, so the request is run.
-                ShardOutcome::Again(_) => Ok(None),
-            };
-        }
-        Ok(None)
-    }
-
-    /// A replica that follows later rules has applied all entries of the first release, so it knows without asking its leader.
-    fn may_have_old_record(&self, shard: u16, id: RequestId) -> bool {
-        let Some(group) = self.router.group(GroupId::Shard(shard)) else {
-            return true;
-        };
-        let now = group.now();
-        !group.peek(|machine| {
-            let status = machine.read(&Read::Status(id), now, u64::MAX);
-            machine.rules() > Rules::FIRST && matches!(&status, ReadOutcome::Ready(seen) if is_unknown(seen))
-        })
-    }
-
     async fn status_in(&self, group: GroupId, id: RequestId, deadline: Instant) -> Result<Seen> {
         match self
             .router
@@ -251,10 +188,6 @@ fn one_per_command(mut replies: Vec<Reply>, request: &Execution) -> Vec<Reply> {
         Reply::err("ERR the request that was executed under this number had fewer commands")
     });
     replies
-}
-
-fn is_unknown(status: &Seen) -> bool {
-    matches!(status, Seen::Nothing | Seen::Request(Fate::Unknown))
 }
 
 /// Other replies of a transaction are rarely arrays.
