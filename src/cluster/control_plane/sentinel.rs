@@ -153,20 +153,12 @@ async fn ask(
     host: &str,
     offer: Option<NodeId>,
 ) -> BTreeMap<NodeId, Option<NodeId>> {
-    let (request, limit) = (
-        PeerRequest::HostMaster(host.to_owned(), offer),
-        Instant::now() + TIMEOUT,
-    );
-    // Any group will do, because the request isn't about one.
-    let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-    let replies = join_all(nodes.clone().into_iter().map(asked)).await;
-    let votes = nodes
-        .into_iter()
-        .zip(replies)
-        .filter_map(|(node, reply)| match reply {
-            Some(PeerReply::HostMaster(vote)) => Some((node, vote)),
-            _ => None,
-        });
+    let request = PeerRequest::HostMaster(host.to_owned(), offer);
+    let replies = router.ask_nodes(nodes, &request, Instant::now() + TIMEOUT).await;
+    let votes = replies.into_iter().filter_map(|(node, reply)| match reply {
+        PeerReply::HostMaster(vote) => Some((node, vote)),
+        _ => None,
+    });
     votes.collect()
 }
 

@@ -315,9 +315,9 @@ impl Scripts {
     /// Waits until the calls of functions that run now have ended, on this node and all linked ones, but not beyond `limit`.
     pub(crate) async fn end_all_calls(&self, router: &Router, limit: Instant) {
         let request = PeerRequest::Script(ScriptRequest::EndCalls);
-        // Any group will do, because the request isn't about one.
-        let ask = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-        join_all(router.linked().into_iter().chain([router.me()]).map(ask)).await;
+        router
+            .ask_nodes(router.linked().into_iter().chain([router.me()]), &request, limit)
+            .await;
     }
 
     /// Stores a script on this node and all linked ones. Returns its SHA-1, or `None` if there is no room for it.
@@ -367,8 +367,7 @@ impl Scripts {
 async fn ask_others(request: ScriptRequest, router: &Router) -> Vec<Option<PeerReply>> {
     let limit = Instant::now() + TIMEOUT;
     let request = PeerRequest::Script(request);
-    // Any group will do, because the request isn't about one.
-    let asked = |node: NodeId| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
+    let asked = |node: NodeId| router.ask_node(node, &request, limit);
     join_all(router.linked().into_iter().map(asked)).await
 }
 

@@ -41,11 +41,8 @@ impl Node {
             PeerRequest::Pause(pause),
             Instant::now() + 2 * self.request_timeout(),
         );
-        let router = self.router();
-        // Any group will do, because the request isn't about one.
-        let ask = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-        let replies = join_all(router.linked().into_iter().map(ask)).await;
-        let missed = replies.iter().filter(|reply| reply.is_none()).count();
+        let linked = self.router().linked();
+        let missed = linked.len() - self.router().ask_nodes(linked, &request, limit).await.len();
         if missed > 0 {
             tracing::warn!("{missed} node(s) have not confirmed a CLIENT PAUSE or UNPAUSE");
         }

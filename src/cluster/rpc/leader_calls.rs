@@ -12,6 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Either;
+use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::caller::{ABANDONED, Callers, UNWATCHED};
@@ -265,6 +266,30 @@ impl Router {
     ) -> Option<PeerReply> {
         let reply = tokio::time::timeout_at(limit, self.try_node(node, group, ask)).await;
         reply.ok()?.ok()
+    }
+
+    /// Sends a request that is for a node as a whole, once. `None`: no answer in time.
+    pub(crate) async fn ask_node(
+        &self,
+        node: NodeId,
+        ask: &PeerRequest,
+        limit: Instant,
+    ) -> Option<PeerReply> {
+        // Each message names a group, which the receiver of such a request ignores.
+        self.ask_member(node, GroupId::Coordinator(0), ask, limit).await
+    }
+
+    /// As [`Router::ask_node`], to several nodes at once. Returns the replies of those that have answered.
+    pub(crate) async fn ask_nodes(
+        &self,
+        nodes: impl IntoIterator<Item = NodeId>,
+        ask: &PeerRequest,
+        limit: Instant,
+    ) -> Vec<(NodeId, PeerReply)> {
+        let asked = nodes
+            .into_iter()
+            .map(|node| async move { Some((node, self.ask_node(node, ask, limit).await?)) });
+        join_all(asked).await.into_iter().flatten().collect()
     }
 
     /// Sends a request once.

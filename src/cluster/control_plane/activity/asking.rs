@@ -38,8 +38,7 @@ pub(super) async fn ask_all(
     let (request, limit) = (&PeerRequest::Activity(request), Instant::now() + work + ANSWER);
     let mut nodes: BTreeSet<NodeId> = router.map().get().nodes.keys().copied().collect();
     nodes.extend(router.linked().into_iter().chain([router.me()]));
-    // The request isn't about a group, so any group will do.
-    let ask = |&node| router.ask_member(node, GroupId::Coordinator(0), request, limit);
+    let ask = |&node| router.ask_node(node, request, limit);
     let replies = join_all(nodes.iter().map(ask)).await;
     let (mut answers, mut unanswered) = (Vec::new(), Vec::new());
     for (node, reply) in nodes.into_iter().zip(replies) {

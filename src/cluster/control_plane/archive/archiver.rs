@@ -74,7 +74,7 @@ async fn ask_for_ends(archive: &Archive, router: &Router, limit: Instant) -> Log
     };
     let nodes = router.linked().into_iter().chain([router.me()]);
     let mut ends: Vec<LogEnd> = Vec::new();
-    for reply in join_all(nodes.map(|node| router.ask_member(node, HOME, &request, limit))).await {
+    for reply in join_all(nodes.map(|node| router.ask_node(node, &request, limit))).await {
         if let Some(PeerReply::LogEnds(told)) = reply {
             ends.extend(told);
         }

@@ -81,13 +81,14 @@ pub(crate) async fn releases(
     timeout: Duration,
 ) -> BTreeMap<NodeId, Option<Release>> {
     let limit = Instant::now() + timeout;
-    let asked = nodes.iter().map(|&node| async move {
-        // Any group will do, because the request is for the node.
-        let reply = router.ask_member(node, HOME, &PeerRequest::Release, limit);
-        match reply.await {
-            Some(PeerReply::Release(release)) => (node, Some(release)),
-            _ => (node, None),
+    let mut releases: BTreeMap<NodeId, Option<Release>> = nodes.iter().map(|&node| (node, None)).collect();
+    for (node, reply) in router
+        .ask_nodes(nodes.to_vec(), &PeerRequest::Release, limit)
+        .await
+    {
+        if let PeerReply::Release(release) = reply {
+            releases.insert(node, Some(release));
         }
-    });
-    join_all(asked).await.into_iter().collect()
+    }
+    releases
 }

@@ -130,12 +130,7 @@ pub(super) async fn last_map(node: &Node) -> Result<Box<ClusterMap>> {
 
 /// What a node tells about itself. `None`: it doesn't answer.
 async fn about(node: &Node, id: NodeId, limit: Instant) -> Option<Box<About>> {
-    // Any group will do, because the request is for the node.
-    let reply = node
-        .router()
-        .ask_member(id, HOME, &PeerRequest::About, limit)
-        .await;
-    match reply {
+    match node.router().ask_node(id, &PeerRequest::About, limit).await {
         Some(PeerReply::About(about)) => Some(about),
         _ => None,
     }

@@ -18,9 +18,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 /// Sends a request to a node until it answers. Returns false if it doesn't within the limit.
 async fn tell(router: &Router, node: NodeId, ask: &PeerRequest, limit: Instant) -> bool {
     loop {
-        // Any group will do, because the request isn't about one.
-        let reply = router.ask_member(node, GroupId::Coordinator(0), ask, limit);
-        if reply.await.is_some() {
+        if router.ask_node(node, ask, limit).await.is_some() {
             return true;
         }
         if Instant::now() + PAUSE >= limit {

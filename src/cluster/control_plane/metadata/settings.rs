@@ -88,7 +88,7 @@ impl LocalSettings {
             let (replicas, limit) = (router.map().replicas(HOME), Instant::now() + POLL_EVERY);
             let request = PeerRequest::StoredSettings(self.settings.stored().version());
             let asked = router.linked().into_iter().filter(|node| replicas.contains(node));
-            for reply in join_all(asked.map(|node| router.ask_member(node, HOME, &request, limit))).await {
+            for reply in join_all(asked.map(|node| router.ask_node(node, &request, limit))).await {
                 if let Some(PeerReply::StoredSettings(Some(stored))) = reply {
                     self.learn_settings(&stored, &router);
                 }

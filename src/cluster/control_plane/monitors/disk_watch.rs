@@ -76,9 +76,7 @@ impl DiskWatch {
             quorate_host::spawn(async move {
                 let request = PeerRequest::Disk { node: me, level };
                 let until = Instant::now() + TELL_EVERY;
-                router
-                    .ask_member(node, GroupId::Coordinator(0), &request, until)
-                    .await
+                router.ask_node(node, &request, until).await
             });
         }
     }

@@ -135,7 +135,7 @@ impl Planning {
                 && linked.contains(node)
             {
                 let limit = Instant::now() + ANSWER;
-                let answer = self.router.ask_member(*node, HOME, &PeerRequest::About, limit);
+                let answer = self.router.ask_node(*node, &PeerRequest::About, limit);
                 let is_empty = matches!(answer.await, Some(PeerReply::About(about)) if about.replicas == 0);
                 if !is_empty {
                     holders.insert(*node);
@@ -156,7 +156,7 @@ impl Watch {
             let limit = Instant::now() + ANSWER;
             let asked = linked
                 .iter()
-                .map(|&node| router.ask_member(node, HOME, &PeerRequest::About, limit));
+                .map(|&node| router.ask_node(node, &PeerRequest::About, limit));
             for reply in join_all(asked).await {
                 if let Some(PeerReply::About(about)) = reply {
                     away.retain(|node| about.unlinked.iter().any(|(other, _)| other == node));
@@ -188,7 +188,7 @@ impl Watch {
         let nodes: Vec<NodeId> = router.linked().into_iter().chain([router.me()]).collect();
         let asked = nodes
             .iter()
-            .map(|&node| router.ask_member(node, HOME, &PeerRequest::About, limit));
+            .map(|&node| router.ask_node(node, &PeerRequest::About, limit));
         let (replies, mut sizes) = (join_all(asked).await, Vec::new());
         self.room.clear();
         for (&node, reply) in nodes.iter().zip(replies) {

@@ -134,11 +134,7 @@ impl Sharding {
     async fn nodes(&self, map: &ClusterMap) -> Option<BTreeMap<NodeId, Capacity>> {
         let (limit, agreed) = (Instant::now() + ANSWER, Rules::from(map.version));
         let asked = map.nodes.keys().map(|&node| async move {
-            match self
-                .router
-                .ask_member(node, HOME, &PeerRequest::Capacity, limit)
-                .await
-            {
+            match self.router.ask_node(node, &PeerRequest::Capacity, limit).await {
                 Some(PeerReply::Capacity(Some(capacity), rules)) if rules == agreed => Some((node, capacity)),
                 _ => None,
             }

@@ -50,7 +50,7 @@ async fn from_first_founder(router: &Router) -> Option<(NodeId, Arc<SharedSettin
         if member.nonce == 0
             && linked.contains(&id)
             && let Some(PeerReply::SharedSettings(Some(settings))) = router
-                .ask_member(id, HOME, &PeerRequest::SharedSettings, Instant::now() + EVERY)
+                .ask_node(id, &PeerRequest::SharedSettings, Instant::now() + EVERY)
                 .await
         {
             return Some((id, settings));

@@ -143,12 +143,7 @@ impl Repairing {
                 "node {first}: run `quorate recover` of this release there and start it, or name it in --lost on all nodes"
             ));
             let (request, limit) = (PeerRequest::ClusterState, Instant::now() + ANSWER);
-            let replies = join_all(
-                others
-                    .iter()
-                    .map(|&node| router.ask_member(node, HOME, &request, limit)),
-            )
-            .await;
+            let replies = join_all(others.iter().map(|&node| router.ask_node(node, &request, limit))).await;
             for (node, reply) in others.into_iter().zip(replies) {
                 if let Some(PeerReply::ClusterState(theirs)) = reply {
                     state.users.learn(theirs.users);
@@ -231,7 +226,7 @@ impl Repairing {
             .keys()
             .filter(|node| **node != self.node.id() && !self.pending.lost.contains(node));
         let request = PeerRequest::LastEntries;
-        let asked = others.map(|&node| self.router().ask_member(node, HOME, &request, limit));
+        let asked = others.map(|&node| self.router().ask_node(node, &request, limit));
         let mut all = self.pending.last_entries.clone();
         for reply in join_all(asked).await {
             if let Some(PeerReply::LastEntries(theirs)) = reply {

@@ -1,14 +1,13 @@
 //! The state of a node, for `quorate status` and the admin port.
 
+mod clients;
 mod facts;
 pub(crate) mod figures;
 mod halted;
 pub(crate) mod measured;
-mod open;
 pub(crate) mod readiness;
 pub(crate) mod report;
 pub(crate) mod slow;
-mod traffic;
 pub(crate) mod transactions;
 pub(crate) mod upgrade;
 
@@ -18,17 +17,16 @@ use std::time::Duration;
 
 use serde::Serialize;
 
+pub use self::clients::{open_transactions, traffic_of_others};
 pub use self::facts::{verdict, verdict_by, why_not_caught_up};
 pub use self::figures::{replicated, save, saved, sizes, tallies};
 pub use self::halted::{halted, retry_entry, skip_entry};
 pub use self::measured::{
     conflicts, log_figures, moves, outcomes, replica_figures, retries, sent_home, take_longest,
 };
-pub use self::open::open_transactions;
 pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
 pub use self::report::{note_caught_up, note_stopping, note_unread_replies};
 pub use self::slow::slow_steps;
-pub use self::traffic::traffic_of_others;
 pub use self::transactions::overview;
 pub use self::upgrade::{finalize_upgrade, upgrade};
 use crate::control_plane::monitors::standby::Standby;

@@ -34,14 +34,13 @@ pub async fn slow_steps(node: &Node, requests: SlowRequests) -> Vec<(NodeId, Slo
         within_ms: u64::try_from(requests.within.as_millis()).unwrap_or(u64::MAX),
     };
     let map = node.router().map().get();
-    let answers = map.nodes.keys().map(|&id| {
-        // The request isn't about a group, so any group will do.
-        let asked = node.router().ask_member(id, GroupId::Coordinator(0), &ask, limit);
-        async move { (id, asked.await) }
-    });
     let mut found = Vec::new();
-    for (id, answer) in join_all(answers).await {
-        if let Some(PeerReply::SlowSteps(steps)) = answer {
+    for (id, answer) in node
+        .router()
+        .ask_nodes(map.nodes.keys().copied(), &ask, limit)
+        .await
+    {
+        if let PeerReply::SlowSteps(steps) = answer {
             found.extend(steps.into_iter().map(|step| (id, step)));
         }
     }

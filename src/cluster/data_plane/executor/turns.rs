@@ -273,9 +273,8 @@ impl KeyTurns {
         let router = self.router.clone();
         quorate_host::spawn(async move {
             let (request, limit) = (PeerRequest::Disputed(keys), Instant::now() + TELL);
-            // Any group will do, because the request isn't about one. A node that misses it learns from its own losses.
-            let tell = |node| router.ask_member(node, GroupId::Coordinator(0), &request, limit);
-            join_all(router.linked().into_iter().map(tell)).await;
+            // A node that misses it learns from its own losses.
+            router.ask_nodes(router.linked(), &request, limit).await;
         });
     }
 }

@@ -183,7 +183,7 @@ impl Fullnesses {
         let to_all = |request| {
             nodes
                 .iter()
-                .map(move |&node| router.ask_member(node, GroupId::Coordinator(0), request, until))
+                .map(move |&node| router.ask_node(node, request, until))
         };
         join_all(requests.iter().flat_map(to_all).collect::<Vec<_>>()).await;
     }

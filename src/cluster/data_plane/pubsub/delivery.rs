@@ -130,11 +130,7 @@ pub(super) fn others(router: &Router) -> BTreeMap<NodeId, bool> {
 /// Sends a request to a node. `None`: it has not answered in time.
 pub(super) async fn ask(node: NodeId, request: PubSubRequest, router: &Router) -> Option<PubSubReply> {
     let (request, limit) = (PeerRequest::PubSub(request), Instant::now() + TIMEOUT);
-    // Any group will do, because the request isn't about one.
-    match router
-        .ask_member(node, GroupId::Coordinator(0), &request, limit)
-        .await?
-    {
+    match router.ask_node(node, &request, limit).await? {
         PeerReply::PubSub(reply) => Some(reply),
         _ => None,
     }

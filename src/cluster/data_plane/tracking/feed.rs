@@ -50,10 +50,7 @@ pub(crate) async fn ask(
     let limit = Instant::now() + wait + TIMEOUT;
     // Requests about tracking ignore the group.
     let request = PeerRequest::Track(request);
-    match router
-        .ask_member(node, GroupId::Coordinator(0), &request, limit)
-        .await
-    {
+    match router.ask_node(node, &request, limit).await {
         Some(PeerReply::Track(reply)) => Some(reply),
         _ => None,
     }

@@ -189,16 +189,7 @@ impl GroupTurns {
         quorate_host::spawn(async move {
             let request = PeerRequest::Contended(keys);
             let limit = Instant::now() + TELL;
-            // Any group will do, because the request isn't about one.
-            let told = router.linked().into_iter().map(|node| {
-                let (router, request) = (&router, &request);
-                async move {
-                    router
-                        .ask_member(node, GroupId::Coordinator(0), request, limit)
-                        .await
-                }
-            });
-            join_all(told).await;
+            router.ask_nodes(router.linked(), &request, limit).await;
         });
     }
 }
