@@ -1,13 +1,11 @@
 //! Who a command is for the cluster: `--user`, and its password, which never comes from an argument, because other users of the machine see
 //! those.
 
-use std::fs::OpenOptions;
-use std::io::{self, BufRead, BufReader, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate::client::Credentials;
-use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 /// The environment variable with the password.
 pub const PASSWORD: &str = "QUORATE_PASSWORD";
@@ -55,7 +53,7 @@ pub fn credentials(
     } else if let Ok(password) = std::env::var(variable) {
         password
     } else if given.is_some() {
-        let told = ask(user);
+        let told = rpassword::prompt_password(format!("Password of {user}: "));
         told.map_err(|e| {
             format!("cannot prompt for the password ({e}): set {variable}, or pass a password file")
         })?
@@ -69,22 +67,6 @@ pub fn first_line(file: &Path) -> io::Result<String> {
     let text = std::fs::read_to_string(file)?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     Ok(text.lines().next().unwrap_or_default().into())
-}
-
-/// Asks at the terminal, which doesn't show what is typed.
-fn ask(user: &str) -> io::Result<String> {
-    let mut terminal = OpenOptions::new().read(true).write(true).open("/dev/tty")?;
-    write!(terminal, "Password of {user}: ")?;
-    let before = tcgetattr(&terminal)?;
-    let mut silent = before.clone();
-    silent.local_modes.remove(LocalModes::ECHO);
-    tcsetattr(&terminal, OptionalActions::Flush, &silent)?;
-    let mut line = String::new();
-    let read = BufReader::new(&terminal).read_line(&mut line);
-    tcsetattr(&terminal, OptionalActions::Now, &before)?;
-    writeln!(terminal)?;
-    read?;
-    Ok(line.trim_end_matches(['\r', '\n']).into())
 }
 
 #[cfg(test)]

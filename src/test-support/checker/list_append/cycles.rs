@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use super::graph::{Edge, Graph, Labels, Scratch};
+use super::graph::{Edge, Graph, Labels};
 use super::orders::Orders;
 use super::report::{Anomaly, Cycle, Kind, Violations};
 use super::{Txn, explain};
@@ -39,10 +39,9 @@ pub(super) struct Step {
 /// For each strongly connected component, reports a smallest cycle of its worst anomaly. Reports lesser anomalies as well if their cycles
 /// are smaller: a stale read with two transactions explains more than a G2 with thirty that follows from it.
 pub(super) fn find(history: &[Txn], orders: &Orders, graph: &Graph, violations: &mut Violations) {
-    let mut scratch = Scratch::new(graph);
     let everything = LEVELS[LEVELS.len() - 1].0.or(Labels::THROUGH);
     let nodes = 0..u32::try_from(graph.nodes()).expect("nodes are numbered with 32 bits");
-    let components = graph.components(nodes, everything, |_| true, &mut scratch);
+    let components = graph.components(&Vec::from_iter(nodes), everything);
     if components.is_empty() {
         return;
     }
@@ -56,8 +55,7 @@ pub(super) fn find(history: &[Txn], orders: &Orders, graph: &Graph, violations: 
                 continue;
             }
             let labels = labels.or(Labels::THROUGH);
-            let inside = |node: u32| component.binary_search(&node).is_ok();
-            let parts = graph.components(component.iter().copied(), labels, inside, &mut scratch);
+            let parts = graph.components(&component, labels);
             let mut found = Vec::new();
             for part in &parts {
                 let path = walker.search(part, labels, level, cycle == Cycle::G2);

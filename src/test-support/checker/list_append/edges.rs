@@ -13,7 +13,7 @@
 //!                                            p1 and s3.
 //! ```
 
-use super::graph::{Builder, Graph, Labels};
+use super::graph::{Graph, Labels};
 use super::orders::Orders;
 use super::{Outcome, Txn, pipelines};
 
@@ -22,45 +22,45 @@ const NO_KEY: (usize, usize) = (0, 0);
 
 /// Builds the graph from the order of elements in each key, from real time and from the order of pipelines.
 pub(super) fn build(history: &[Txn], orders: &Orders) -> Graph {
-    let mut builder = Builder::new(history.len());
+    let mut graph = Graph::new(history.len());
     for (number, key) in orders.keys.iter().enumerate() {
         if key.is_sound {
-            add_key(&mut builder, orders, number);
+            add_key(&mut graph, orders, number);
         }
     }
-    add_real_time(&mut builder, history, orders);
+    add_real_time(&mut graph, history, orders);
     for later in (0..history.len()).filter(|txn| orders.happened[*txn]) {
         for earlier in pipelines::ordered_before(history, later).filter(|txn| orders.happened[*txn]) {
-            builder.add(earlier, later, Labels::CO, NO_KEY);
+            graph.add(earlier, later, Labels::CO, NO_KEY);
         }
     }
-    builder.build()
+    graph
 }
 
 /// Adds the ww, wr and rw edges of one key.
-fn add_key(builder: &mut Builder, orders: &Orders, number: usize) {
+fn add_key(graph: &mut Graph, orders: &Orders, number: usize) {
     let key = &orders.keys[number];
     let length = key.order.len();
     for position in 1..length {
         let (before, after) = (key.writers[position - 1], key.writers[position]);
         if before != after {
-            builder.add(before, after, Labels::WW, (number, position));
+            graph.add(before, after, Labels::WW, (number, position));
         }
     }
-    let unseen = Unseen::new(builder, &key.unseen);
+    let unseen = Unseen::new(graph, &key.unseen);
     if let Some(last) = key.writers.last() {
-        unseen.come_after(builder, *last, Labels::WW, (number, length));
+        unseen.come_after(graph, *last, Labels::WW, (number, length));
     }
     for read in orders.reads(number) {
         let Some(position) = read.outside else { continue };
         if position > 0 && key.writers[position - 1] != read.txn {
             let writer = key.writers[position - 1];
-            builder.add(writer, read.txn, Labels::WR, (number, position - 1));
+            graph.add(writer, read.txn, Labels::WR, (number, position - 1));
         }
         if position == length {
-            unseen.come_after(builder, read.txn, Labels::RW, (number, position));
+            unseen.come_after(graph, read.txn, Labels::RW, (number, position));
         } else if key.writers[position] != read.txn {
-            builder.add(read.txn, key.writers[position], Labels::RW, (number, position));
+            graph.add(read.txn, key.writers[position], Labels::RW, (number, position));
         }
     }
 }
@@ -72,40 +72,40 @@ struct Unseen<'a> {
 }
 
 impl<'a> Unseen<'a> {
-    fn new(builder: &mut Builder, writers: &'a [usize]) -> Unseen<'a> {
+    fn new(graph: &mut Graph, writers: &'a [usize]) -> Unseen<'a> {
         let mut unseen = Unseen { writers, first: 0 };
         for (at, writer) in writers.iter().enumerate() {
-            let (p, s) = (builder.add_node(), builder.add_node());
+            let (p, s) = (graph.add_node(), graph.add_node());
             if at == 0 {
                 unseen.first = p;
             } else {
-                builder.add(p, p - 2, Labels::THROUGH, NO_KEY);
-                builder.add(s - 2, s, Labels::THROUGH, NO_KEY);
+                graph.add(p, p - 2, Labels::THROUGH, NO_KEY);
+                graph.add(s - 2, s, Labels::THROUGH, NO_KEY);
             }
-            builder.add(p, *writer, Labels::THROUGH, NO_KEY);
-            builder.add(s, *writer, Labels::THROUGH, NO_KEY);
+            graph.add(p, *writer, Labels::THROUGH, NO_KEY);
+            graph.add(s, *writer, Labels::THROUGH, NO_KEY);
         }
         unseen
     }
 
     /// Adds edges from `txn` to every unseen writer except itself.
-    fn come_after(&self, builder: &mut Builder, txn: usize, label: Labels, why: (usize, usize)) {
+    fn come_after(&self, graph: &mut Graph, txn: usize, label: Labels, why: (usize, usize)) {
         let count = self.writers.len();
         let (before, after) = match self.writers.binary_search(&txn) {
             Ok(at) => (at, at + 1),
             Err(_) => (count, count),
         };
         if before > 0 {
-            builder.add(txn, self.first + 2 * (before - 1), label, why);
+            graph.add(txn, self.first + 2 * (before - 1), label, why);
         }
         if after < count {
-            builder.add(txn, self.first + 2 * after + 1, label, why);
+            graph.add(txn, self.first + 2 * after + 1, label, why);
         }
     }
 }
 
 /// Adds the real-time edges: from each committed transaction, through barriers, to all that were invoked after its end.
-fn add_real_time(builder: &mut Builder, history: &[Txn], orders: &Orders) {
+fn add_real_time(graph: &mut Graph, history: &[Txn], orders: &Orders) {
     let (mut invoked, mut over) = (Vec::new(), Vec::new());
     for (number, txn) in history.iter().enumerate() {
         if orders.happened[number] {
@@ -121,15 +121,15 @@ fn add_real_time(builder: &mut Builder, history: &[Txn], orders: &Orders) {
     for (time, txn) in invoked {
         let mut fresh = None;
         while let Some((_, earlier)) = over.next_if(|(at, _)| *at < time) {
-            let node = *fresh.get_or_insert_with(|| builder.add_node());
-            builder.add(earlier, node, Labels::RT, NO_KEY);
+            let node = *fresh.get_or_insert_with(|| graph.add_node());
+            graph.add(earlier, node, Labels::RT, NO_KEY);
         }
         if let (Some(last), Some(node)) = (barrier, fresh) {
-            builder.add(last, node, Labels::THROUGH, NO_KEY);
+            graph.add(last, node, Labels::THROUGH, NO_KEY);
         }
         barrier = fresh.or(barrier);
         if let Some(node) = barrier {
-            builder.add(node, txn, Labels::THROUGH, NO_KEY);
+            graph.add(node, txn, Labels::THROUGH, NO_KEY);
         }
     }
 }
