@@ -47,6 +47,7 @@ pub mod retry;
 pub mod slot;
 #[cfg(feature = "server")]
 pub mod spent;
+pub mod splitmix;
 #[cfg(feature = "server")]
 pub mod version;
 
@@ -75,6 +76,15 @@ pub use spent::Spent;
 pub type Millis = u64;
 /// Microseconds since the Unix epoch.
 pub type Micros = u64;
+
+/// `host:port`, with an IPv6 address in brackets.
+pub fn host_port(host: &str, port: impl std::fmt::Display) -> String {
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
+    }
+}
 
 /// The Redis version that is reported to clients and scripts. Libraries choose their commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";

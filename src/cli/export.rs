@@ -104,7 +104,7 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
         .write_all(REQUEST)
         .await
         .map_err(|e| failed(e.to_string()))?;
-    let bar = progress();
+    let bar = super::backup::bar("{spinner} {bytes} in {elapsed} ({bytes_per_sec})");
     let mut head: Vec<u8> = Vec::new();
     let write = async |bytes: Bytes| {
         head.extend(bytes.iter().take(FACTS_BYTES - head.len()));
@@ -132,14 +132,6 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
     // The file is complete, even if this line can't be printed.
     let _ = out::print(&told);
     Ok(())
-}
-
-fn progress() -> ProgressBar {
-    let bar = ProgressBar::new_spinner();
-    match ProgressStyle::with_template("{spinner} {bytes} in {elapsed} ({bytes_per_sec})") {
-        Ok(style) => bar.with_style(style),
-        Err(_) => bar,
-    }
 }
 
 /// Reads a node's answers to [`REQUEST`], and passes the data on, after which its checksum is known to be right.

@@ -123,14 +123,6 @@ pub(super) struct Nodes {
     without_call_until: AtomicU64,
 }
 
-fn address_of(host: &str, port: u16) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
-}
-
 impl Nodes {
     /// `addresses` must have one.
     pub(crate) fn new(runtime: runtime::Id, reach: Arc<Reach>, addresses: &[String]) -> Nodes {
@@ -428,7 +420,7 @@ impl Nodes {
         let home = home.trim_start_matches('[').trim_end_matches(']');
         let mut places = BTreeMap::new();
         for (id, host, port) in nodes {
-            let address = address_of(if host.is_empty() { home } else { &host }, port);
+            let address = quorate_base::host_port(if host.is_empty() { home } else { &host }, port);
             let known = table.places.iter().position(|place| *place.address == *address);
             if known.is_none() && table.places.len() >= PLACES_MAX {
                 continue;

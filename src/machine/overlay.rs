@@ -341,11 +341,7 @@ impl<'a> Overlay<'a> {
 
     /// The next random number from the seed.
     pub fn random(&mut self) -> u64 {
-        // SplitMix64: Steele, Lea, Flood, "Fast splittable pseudorandom number generators", 2014.
-        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        quorate_base::splitmix::next(&mut self.seed)
     }
 
     #[must_use]

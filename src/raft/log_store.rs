@@ -130,7 +130,7 @@ impl LogStore {
     /// Records an entry that is no earlier than the last one of an earlier replica on this node, as far as that was committed.
     pub(crate) async fn keep_had(&self, had: Option<LogId>) -> io::Result<()> {
         let (group, id) = (self.group, had.as_ref().map(format::encode).transpose()?);
-        self.durable(vec![Record::Had { group, id }]).await
+        self.journal.append_durably(vec![Record::Had { group, id }]).await
     }
 
     /// Deletes everything but the vote, and records the last entry that there was. The caller has stopped the replica.
@@ -144,7 +144,8 @@ impl LogStore {
         let had = last.max(self.had()?);
         let group = self.group;
         let id = had.as_ref().map(format::encode).transpose()?;
-        self.durable(vec![Record::Remove { group }, Record::Had { group, id }])
+        self.journal
+            .append_durably(vec![Record::Remove { group }, Record::Had { group, id }])
             .await
     }
 
@@ -236,16 +237,6 @@ impl LogStore {
         }
         Ok(())
     }
-
-    /// Appends records and waits until they are on disk.
-    async fn durable(&self, records: Vec<Record>) -> io::Result<()> {
-        let (tx, rx) = oneshot::channel();
-        // Sending fails only if this future was dropped.
-        let done = Box::new(move |result| drop(tx.send(result)));
-        self.journal.append(records, Some(done))?;
-        rx.await
-            .map_err(|_| io::Error::other("the journal's flusher has stopped"))?
-    }
 }
 
 fn indexes(range: &impl RangeBounds<u64>) -> Range<u64> {
@@ -334,7 +325,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if mutant::is(Mutant::VoteNotWaitedFor) {
             return self.journal.append(vec![record], None);
         }
-        self.durable(vec![record]).await
+        self.journal.append_durably(vec![record]).await
     }
 
     /// Saves the commit index with the journal's next frame, without a sync of its own. A restart then applies the entries up to it
@@ -399,7 +390,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             group: self.group,
             from,
         };
-        self.durable(vec![record]).await
+        self.journal.append_durably(vec![record]).await
     }
 
     async fn purge(&mut self, id: LogId) -> Result<(), io::Error> {
@@ -410,7 +401,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         };
         // A snapshot may have replaced the whole log. Then this is the last entry.
         let records = std::iter::once(record).chain(self.caught_up(id));
-        self.durable(records.collect()).await
+        self.journal.append_durably(records.collect()).await
     }
 }
 

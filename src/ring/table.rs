@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use quorate_base::slot::{SLOTS, slot_of};
+use quorate_base::splitmix::mix;
 use quorate_machine::map::Slots;
 
 /// Default number of virtual nodes per shard.
@@ -149,15 +150,6 @@ fn points(shards: u16, virtual_nodes: u32) -> BTreeMap<u64, u16> {
         }
     }
     points
-}
-
-/// The finaliser of `SplitMix64` (Steele, Lea, Flood, 2014). It must never change, because it decides where
-/// keys are stored.
-fn mix(value: u64) -> u64 {
-    let mut z = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
 }
 
 #[cfg(test)]

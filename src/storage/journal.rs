@@ -195,6 +195,15 @@ impl Journal {
         Ok(())
     }
 
+    /// Appends records and waits until they are on disk.
+    pub async fn append_durably(&self, records: Vec<Record>) -> io::Result<()> {
+        let (tx, rx) = tokio::sync::oneshot::channel();
+        // Sending fails only if this future was dropped.
+        self.append(records, Some(Box::new(move |result| drop(tx.send(result)))))?;
+        rx.await
+            .map_err(|_| io::Error::other("the journal's flusher has stopped"))?
+    }
+
     /// Wakes the flusher for all records that are queued.
     pub fn flush(&self) {
         self.inner.is_flush_due.store(false, Ordering::SeqCst);

@@ -180,10 +180,12 @@ fn quoted(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), &'static str> {
         let (byte, after) = match rest {
             [] => return Err("unbalanced quotes"),
             [b'"', after @ ..] => return Ok((arg, after)),
-            [b'\\', b'x', high, low, after @ ..] => match (hex_digit(*high), hex_digit(*low)) {
-                (Some(high), Some(low)) => (high * 16 + low, after),
-                _ => return Err("\\x without two hexadecimal digits"),
-            },
+            [b'\\', b'x', high, low, after @ ..] => {
+                match [high, low].map(|it| char::from(*it).to_digit(16)) {
+                    [Some(high), Some(low)] => ((high * 16 + low) as u8, after),
+                    _ => return Err("\\x without two hexadecimal digits"),
+                }
+            }
             [b'\\', b'n', after @ ..] => (b'\n', after),
             [b'\\', b'r', after @ ..] => (b'\r', after),
             [b'\\', b't', after @ ..] => (b'\t', after),
@@ -193,14 +195,5 @@ fn quoted(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), &'static str> {
         };
         arg.push(byte);
         rest = after;
-    }
-}
-
-fn hex_digit(byte: u8) -> Option<u8> {
-    match byte {
-        b'0'..=b'9' => Some(byte - b'0'),
-        b'a'..=b'f' => Some(byte - b'a' + 10),
-        b'A'..=b'F' => Some(byte - b'A' + 10),
-        _ => None,
     }
 }

@@ -229,7 +229,7 @@ fn a_snapshot_in_the_format_without_functions_can_be_restored() {
     talk.run("SET a 1");
     let mut bytes = bytes_of(&talk.machine.freeze());
     // The first section begins with eight bytes of length, its kind, and the number of the format.
-    assert_eq!(bytes[9], 8);
+    assert_eq!(bytes[9], 13);
     bytes[9] = 7;
     let mut old = Thaw::default();
     old.take(&bytes).expect("format 7 is known");

@@ -211,7 +211,7 @@ async fn back_up(options: &BackupOptions, nodes: &Nodes, shelf: &Shelf) -> Resul
 }
 
 /// A progress bar of unknown length.
-fn bar(template: &str) -> ProgressBar {
+pub fn bar(template: &str) -> ProgressBar {
     let bar = ProgressBar::new_spinner();
     match ProgressStyle::with_template(template) {
         Ok(style) => bar.with_style(style),

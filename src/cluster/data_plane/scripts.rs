@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::{OptionFuture, join_all};
+use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
@@ -333,8 +333,8 @@ impl Scripts {
             return Some(body);
         }
         let reply = ask_others(ScriptRequest::Find(name.to_owned()), router).await;
-        let found = reply.into_iter().find_map(|reply| match reply {
-            Some(PeerReply::Script(body)) => body,
+        let found = reply.into_iter().find_map(|(_, reply)| match reply {
+            PeerReply::Script(body) => body,
             _ => None,
         });
         let body = found.filter(|body| sha1_hex(body) == name)?;
@@ -344,8 +344,8 @@ impl Scripts {
 
     /// Copies the scripts that linked nodes have got by `SCRIPT LOAD`. Otherwise a rolling restart would lose them.
     pub(crate) async fn copy_loaded(&self, router: &Router) {
-        for reply in ask_others(ScriptRequest::Loaded, router).await {
-            let Some(PeerReply::ScriptNames(names)) = reply else {
+        for (_, reply) in ask_others(ScriptRequest::Loaded, router).await {
+            let PeerReply::ScriptNames(names) = reply else {
                 continue;
             };
             for name in names {
@@ -364,11 +364,9 @@ impl Scripts {
     }
 }
 
-async fn ask_others(request: ScriptRequest, router: &Router) -> Vec<Option<PeerReply>> {
-    let limit = Instant::now() + TIMEOUT;
-    let request = PeerRequest::Script(request);
-    let asked = |node: NodeId| router.ask_node(node, &request, limit);
-    join_all(router.linked().into_iter().map(asked)).await
+async fn ask_others(request: ScriptRequest, router: &Router) -> Vec<(NodeId, PeerReply)> {
+    let (request, limit) = (PeerRequest::Script(request), Instant::now() + TIMEOUT);
+    router.ask_nodes(router.linked(), &request, limit).await
 }
 
 #[cfg(test)]
@@ -400,7 +398,8 @@ mod tests {
     #[tokio::test]
     async fn a_script_waits_while_too_many_run() {
         let scripts = Scripts::default();
-        let mut running = join_all((0..SCRIPTS_RUNNING_MAX.get()).map(|_| scripts.slot())).await;
+        let mut running =
+            futures::future::join_all((0..SCRIPTS_RUNNING_MAX.get()).map(|_| scripts.slot())).await;
         let mut next = Box::pin(scripts.slot());
         assert!(futures::poll!(&mut next).is_pending());
         running.pop();

@@ -257,14 +257,8 @@ fn what_runs_out_is_named_before_it_does() {
         memory(90, 0, None),
     ];
     assert_eq!(found, ["", "memory_low", "memory_low", ""]);
-    assert_eq!(
-        causes(&|it| (it.memory.full, it.memory.policy) = (true, "allkeys-lru".into())),
-        ""
-    );
-    assert_eq!(
-        causes(&|it| (it.memory.full, it.memory.policy) = (true, "noeviction".into())),
-        "memory_full"
-    );
+    assert_eq!(causes(&|it| it.memory.full = true), "", "it evicts");
+    assert_eq!(causes(&|it| it.memory.refuses = true), "memory_full");
     let disk = |free| causes(&|it| (it.disk.free, it.disk.reserve) = (free, 100));
     assert_eq!([disk(200), disk(199)], ["", "disk_low"]);
     let archive = |free, growth_per_day| {

@@ -111,34 +111,16 @@ impl Node {
             .await
     }
 
-    /// Whether all groups know a data command. Those of a new release have to wait until the upgrade is final.
+    /// Whether all groups follow these rules. What a new release has brought has to wait until the upgrade is final.
     #[must_use]
-    pub fn knows_command(&self, spec: &Spec) -> bool {
-        self.agreed_rules() >= spec.since
+    pub fn follows(&self, rules: Rules) -> bool {
+        self.agreed_rules() >= rules
     }
 
     /// Whether all messages have to be committed, because Redis replicas get only what is in the shards' logs.
     #[must_use]
     pub fn replicates_messages(&self) -> bool {
         self.users().has_redis_replicas()
-    }
-
-    /// Whether `BEGIN` needs the argument `PINNED`. It does once an upgrade is final.
-    #[must_use]
-    pub fn requires_pinning(&self) -> bool {
-        self.agreed_rules() >= Rules::RELEASE_0_5
-    }
-
-    /// Whether locks can store their connection. They can once an upgrade is final.
-    #[must_use]
-    pub fn knows_lock_holders(&self) -> bool {
-        self.agreed_rules() >= Rules::LOCK_HOLDERS
-    }
-
-    /// Whether loans can be claimed, and all nodes confirm those of steps. That holds once an upgrade is final.
-    #[must_use]
-    pub fn knows_claims(&self) -> bool {
-        self.agreed_rules() >= Rules::CLAIMED_LOANS
     }
 
     #[must_use]
@@ -184,14 +166,6 @@ impl Node {
     /// As [`Scripts::forget_everywhere`].
     pub async fn forget_scripts(&self) {
         self.scripts().forget_everywhere(self.router()).await;
-    }
-
-    /// As [`Tracking::track`].
-    ///
-    /// # Errors
-    /// The node's clients would track too many prefixes.
-    pub async fn track(&self, id: u64, inbox: Arc<Inbox>, request: TrackingOptions) -> Result<(), String> {
-        self.tracking().track(id, inbox, request).await
     }
 
     /// As [`Tracking::remember`].

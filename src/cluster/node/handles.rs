@@ -130,34 +130,15 @@ impl Node {
         self.parts().basics.independent.settled(shard)
     }
 
-    /// The versions of keys, as conditions for a later request.
+    /// The versions of keys, as conditions for a later request. With `is_watch`, leaders remember the keys that are absent.
     pub fn versions<'a>(
         &'a self,
         context: &'a Context,
         keys: &'a [Bytes],
+        is_watch: bool,
     ) -> BoxFuture<'a, Result<Vec<Condition>>> {
-        Box::pin(versions(
-            self.planner(),
-            &self.parts().basics.reader,
-            context,
-            keys,
-            false,
-        ))
-    }
-
-    /// As [`Node::versions`], for `WATCH`: leaders remember the keys that are absent.
-    pub fn watch_keys<'a>(
-        &'a self,
-        context: &'a Context,
-        keys: &'a [Bytes],
-    ) -> BoxFuture<'a, Result<Vec<Condition>>> {
-        Box::pin(versions(
-            self.planner(),
-            &self.parts().basics.reader,
-            context,
-            keys,
-            true,
-        ))
+        let reader = &self.parts().basics.reader;
+        Box::pin(versions(self.planner(), reader, context, keys, is_watch))
     }
 
     /// As `Waiters::join_wait_queues`.
@@ -184,12 +165,6 @@ impl Node {
         self.parts().basics.planner.ring()
     }
 
-    /// As `Planner::first_ring`.
-    #[must_use]
-    pub fn first_ring(&self) -> &Ring {
-        self.parts().basics.planner.first_ring()
-    }
-
     /// As `Planner::databases`.
     #[must_use]
     pub fn databases(&self) -> u16 {
@@ -200,24 +175,6 @@ impl Node {
     #[must_use]
     pub fn request_timeout(&self) -> Duration {
         self.parts().basics.planner.request_timeout()
-    }
-
-    /// As `Planner::shard_of`.
-    #[must_use]
-    pub fn shard_of(&self, command: &Command, ring: &Ring) -> Option<u16> {
-        self.parts().basics.planner.shard_of(command, ring)
-    }
-
-    /// As `Planner::have_slots_moved`.
-    #[must_use]
-    pub fn have_slots_moved(&self, ring: &Ring) -> bool {
-        self.parts().basics.planner.have_slots_moved(ring)
-    }
-
-    /// As `Planner::can_transact`.
-    #[must_use]
-    pub fn can_transact(&self, shards: &BTreeSet<u16>) -> bool {
-        self.parts().basics.planner.can_transact(shards)
     }
 
     /// As `Planner::agreed_rules`.

@@ -68,10 +68,8 @@ impl Router {
             return;
         }
         *looked = Some(Instant::now());
-        let request = PeerRequest::Read(Read::Map(known.get().epoch));
-        let reply = self.ask(GroupId::Coordinator(0), &request, limit).await;
-        if let Ok(PeerReply::Seen(Seen::Map(Some(map)))) = reply {
-            known.learn(*map);
+        if let Err(error) = self.confirm_map(limit).await {
+            tracing::debug!("cannot look for a newer cluster map: {error}");
         }
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn is_first_page(command: &Command) -> bool {
 impl Running<'_> {
     /// Runs the next item, which has this command.
     pub(super) async fn run_first_page(&mut self, mut command: Command) {
-        let (at, ring) = (self.at, self.node.first_ring());
+        let (at, ring) = (self.at, self.node.planner().first_ring());
         let bytes_max = self.bytes + SCAN_PAGE_BYTES_MAX;
         let mut found = Vec::new();
         loop {

@@ -62,7 +62,7 @@ impl Running<'_> {
                 shards.extend(keys.into_iter().map(|key| ring.shard_of(key)));
             }
         }
-        !shards.is_empty() && self.node.can_transact(&shards)
+        !shards.is_empty() && self.node.planner().can_transact(&shards)
     }
 
     /// Runs the items at these places atomically, or the first of them if they are slow. A single one must be a data command or a message.

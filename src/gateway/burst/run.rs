@@ -103,7 +103,9 @@ impl Running<'_> {
         for item in &mut self.items[self.at..] {
             let writes = item.commands().iter().any(Command::is_write);
             let reply = match item {
-                Item::Run(command) if writes && self.order.refuses(self.node.shard_of(command, &ring)) => {
+                Item::Run(command)
+                    if writes && self.order.refuses(self.node.planner().shard_of(command, &ring)) =>
+                {
                     after_failure()
                 }
                 Item::Exec(_) if writes => discarded(&after_failure()),
@@ -186,7 +188,7 @@ impl Running<'_> {
                 Item::Run(command) if !is_first_page(command) => command,
                 _ => break,
             };
-            let Some(shard) = self.node.shard_of(command, ring) else {
+            let Some(shard) = self.node.planner().shard_of(command, ring) else {
                 break;
             };
             let is_write = command.is_write();
@@ -225,7 +227,7 @@ impl Running<'_> {
         // A shard without a leader would hold up the commands before its own, and keep their keys locked.
         let mut shards = BTreeSet::new();
         shards.extend(commands.iter().map(|one| one.shard));
-        if self.node.can_transact(&shards) {
+        if self.node.planner().can_transact(&shards) {
             commands.len()
         } else {
             0

@@ -133,8 +133,7 @@ pub fn command(args: &[Bytes]) -> Reply {
     };
     let sub = String::from_utf8_lossy(given).to_ascii_lowercase();
     let Some(fact) = facts::find(format!("command|{sub}").as_bytes()) else {
-        let given = String::from_utf8_lossy(given);
-        return Reply::err(format!("ERR unknown subcommand '{given}'. Try COMMAND HELP."));
+        return errors::unknown_subcommand("COMMAND", &String::from_utf8_lossy(given));
     };
     if !fits(fact.arity, args.len()) {
         return Reply::err(format!(

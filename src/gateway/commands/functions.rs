@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::catalogue::errors::{arity, text};
+use crate::catalogue::errors::{arity, text, unknown_or_arity, unknown_subcommand};
 use crate::catalogue::{facts, table};
 use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_base::limits::FUNCTIONS_RESTORE_MS_MAX;
@@ -24,10 +24,7 @@ type Answer = Result<Reply, Reply>;
 pub(crate) async fn function(node: &Node, context: &Context, args: &[Bytes], is_repeated: bool) -> Reply {
     let (sub, rest) = (text(&args[0].to_ascii_lowercase()), &args[1..]);
     let Some(known) = facts::find(format!("function|{sub}").as_bytes()) else {
-        return Reply::err(format!(
-            "ERR unknown subcommand '{}'. Try FUNCTION HELP.",
-            text(&args[0])
-        ));
+        return unknown_subcommand("FUNCTION", &text(&args[0]));
     };
     if !table::fits(known.arity, args.len()) {
         return arity(known.name);
@@ -185,10 +182,7 @@ async fn dump(node: &Node) -> Answer {
 
 /// Redis's error for too many arguments.
 fn too_many(args: &[Bytes]) -> Reply {
-    let sub = text(&args[0]);
-    Reply::err(format!(
-        "ERR unknown subcommand or wrong number of arguments for '{sub}'. Try FUNCTION HELP."
-    ))
+    unknown_or_arity("FUNCTION", &text(&args[0]))
 }
 
 async fn restore(node: &Node, context: &Context, args: &[Bytes], is_repeated: bool) -> Answer {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::burst::{Item, reached, run_all_for};
-use crate::catalogue::errors::{arity, text};
+use crate::catalogue::errors::{arity, text, unknown_subcommand};
 use quorate_base::Reply;
 use quorate_cluster::{Context, Kind, Node};
 use quorate_machine::ChannelMessage;
@@ -49,10 +49,7 @@ pub(crate) async fn pubsub(node: &Node, args: &[Bytes], only_here: bool) -> Repl
         }
         (b"numpat", []) => Reply::count(listening(node, Kind::Pattern, only_here).await.len()),
         (b"channels" | b"shardchannels" | b"numpat", _) => arity(&format!("pubsub|{}", text(&sub))),
-        _ => Reply::err(format!(
-            "ERR unknown subcommand '{}'. Try PUBSUB HELP.",
-            text(&args[0])
-        )),
+        _ => unknown_subcommand("PUBSUB", &text(&args[0])),
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::catalogue::errors::{arity, text};
+use crate::catalogue::errors::{arity, text, unknown_subcommand};
 use quorate_base::Reply;
 use quorate_cluster::Node;
 use quorate_machine::commands::{Eval, Spec};
@@ -148,10 +148,7 @@ pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
         (b"debug", [word]) if word.eq_ignore_ascii_case(b"no") => Reply::ok(),
         (b"debug", [_]) => Reply::err("ERR SCRIPT DEBUG is not supported"),
         (b"load" | b"exists" | b"flush" | b"kill" | b"debug", _) => arity(&format!("script|{}", text(&sub))),
-        _ => Reply::err(format!(
-            "ERR unknown subcommand '{}'. Try SCRIPT HELP.",
-            text(&args[0])
-        )),
+        _ => unknown_subcommand("SCRIPT", &text(&args[0])),
     }
 }
 

@@ -168,11 +168,8 @@ impl Server {
     }
 
     /// Ends the node at once, as a crash of its process would.
-    pub fn kill(mut self) {
-        self.signal(Stop::Now);
-        if let Err(e) = self.join() {
-            tracing::debug!(node = self.id, "the node had already failed: {e}");
-        }
+    pub fn kill(self) {
+        drop(self);
     }
 
     fn signal(&mut self, how: Stop) {

@@ -74,7 +74,7 @@ impl Session {
         let pops = |(_, need): &(Bytes, Need)| matches!(need, Need::List | Need::SortedSet);
         if waits.keys.iter().all(pops) {
             let keys: Vec<Bytes> = waits.keys.iter().map(|(key, _)| key.clone()).collect();
-            match Box::pin(self.node.versions(&self.context, &keys)).await {
+            match Box::pin(self.node.versions(&self.context, &keys, false)).await {
                 Ok(seen) if seen.iter().all(Condition::is_of_absent_key) => return Reply::NilArray,
                 Ok(_) => {}
                 Err(error) => return self.order.reply_to(&error, None),

@@ -145,7 +145,7 @@ impl Session {
         };
         let ring = self.node.ring();
         // A shard in `wrote` may have given keys away before it could write them.
-        let shards = if self.wrote.is_empty() || self.node.have_slots_moved(&ring) {
+        let shards = if self.wrote.is_empty() || self.node.planner().have_slots_moved(&ring) {
             (0..ring.shards()).collect()
         } else {
             self.wrote.clone()

@@ -14,6 +14,7 @@ use quorate_base::{Mutant, Reply, RequestId, mutant};
 use quorate_cluster::Node;
 use quorate_host::random_u64;
 use quorate_machine::Command;
+use quorate_machine::Rules;
 use quorate_machine::commands::Spec;
 
 /// A lock that the connection may hold.
@@ -80,7 +81,7 @@ impl Leases {
         let Some(mut release) = Command::unlock(&lock_and_owner) else {
             return;
         };
-        if self.node.knows_lock_holders() {
+        if self.node.follows(Rules::LOCK_HOLDERS) {
             let holder = *self.holder.get_or_insert_with(|| RequestId {
                 session: u128::from(random_u64()) << 64 | u128::from(random_u64()),
                 seq: 0,

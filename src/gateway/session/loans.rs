@@ -24,7 +24,7 @@ use quorate_base::database::{shown, split};
 use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{OpenLoan, Setting};
 use quorate_machine::commands::{LOAN_MS, Lend, Loan, LoanStep};
-use quorate_machine::{Command, glob};
+use quorate_machine::{Command, Rules, glob};
 
 /// The loan of a pop that has taken this long may be recalled before its reply is sent.
 const LATE: Duration = Duration::from_millis(LOAN_MS / 2);
@@ -76,7 +76,7 @@ impl Session {
                 continue;
             }
             // A node of 0.4.0 would confirm no step, and would recall a loan without asking whether it was delivered.
-            let knows_claims = self.node.knows_claims();
+            let knows_claims = self.node.follows(Rules::CLAIMED_LOANS);
             let may_record = !self.is_framed || knows_claims && self.client.proxy().is_some();
             let recorded: Vec<Bytes> = keys
                 .iter()
@@ -185,7 +185,7 @@ impl Session {
         let Some((id, (key, _))) = id.and_then(|id| Some((id, command.popped(&reply)?))) else {
             return reply;
         };
-        if !self.node.knows_claims()
+        if !self.node.follows(Rules::CLAIMED_LOANS)
             || self.replies.unwanted.is_some()
             || mutant::is(Mutant::LateRepliesUnclaimed)
         {

@@ -14,6 +14,7 @@
 use bytes::Bytes;
 
 use super::requests::Session;
+use quorate_machine::Rules;
 
 const UNPINNED: &str = "ERR BEGIN needs a pinned connection: a library that reconnects, or takes another connection from its pool, would \
                         commit half of the transaction. Send ROLLBACK now. Then use run_transaction of Quorate's package for your \
@@ -24,7 +25,7 @@ impl Session {
     pub(super) fn check_pinned(&self, args: &[Bytes]) -> Result<(), &'static str> {
         match args {
             [word] if word.eq_ignore_ascii_case(b"pinned") => Ok(()),
-            [] if self.may_be_client_of_0_4 || !self.node.requires_pinning() => Ok(()),
+            [] if self.may_be_client_of_0_4 || !self.node.follows(Rules::RELEASE_0_5) => Ok(()),
             [] => Err(UNPINNED),
             _ => Err("ERR syntax error: the only argument of BEGIN is PINNED"),
         }

@@ -234,7 +234,7 @@ impl Session {
     }
 
     pub(super) fn parse(&mut self, spec: &'static commands::Spec, args: &[Bytes]) -> Result<Command, Reply> {
-        if !self.node.knows_command(spec) {
+        if !self.node.follows(spec.since) {
             return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
         }
         let mut command = commands::parse_in(spec, args, self.at())?;
@@ -242,7 +242,7 @@ impl Session {
             command.use_resp3();
         }
         if let Command::Scan(scan) = command.plain_mut() {
-            let ring = self.node.first_ring();
+            let ring = self.node.planner().first_ring();
             scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));
         }
         if let Some(eval) = command.eval_mut() {

@@ -81,6 +81,7 @@ impl Tracker {
         };
         if let Err(why) = self
             .node
+            .tracking()
             .track(self.id, Arc::clone(&self.client.inbox), options)
             .await
         {

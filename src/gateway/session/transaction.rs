@@ -208,7 +208,7 @@ impl Transaction {
             ));
         }
         let turn = self.watching.wait(node.key_turns(), context, &keys).await;
-        match node.watch_keys(context, &keys).await {
+        match node.versions(context, &keys, true).await {
             Ok(conditions) => {
                 self.watching.keep(node.key_turns(), turn, &conditions);
                 self.watched.add(conditions);

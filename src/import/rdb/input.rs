@@ -4,7 +4,7 @@ use std::borrow::Cow;
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom};
 
 use crate::base::limits::{BULK_BYTES_MAX, IMPORTED_BYTES_MAX};
-use crate::machine::rdb::{self, trailer};
+use crate::machine::rdb::{self, Prefix, trailer};
 
 /// Bytes that are read from the file at once.
 pub(super) const BUFFER_BYTES: usize = 1 << 20;
@@ -26,12 +26,6 @@ pub(crate) struct Input<R> {
 /// An error that says what is wrong with the file.
 pub(crate) fn damaged(what: &str) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, what)
-}
-
-/// What precedes a string: its length, or the code of a special encoding.
-enum Prefix {
-    Length(u64),
-    Special(u8),
 }
 
 impl<R: Read> Input<R> {
@@ -125,18 +119,7 @@ impl<R: Read> Input<R> {
     }
 
     fn prefix(&mut self) -> io::Result<Prefix> {
-        let first = self.byte()?;
-        let low = first & 0x3f;
-        Ok(match first >> 6 {
-            0 => Prefix::Length(low.into()),
-            1 => Prefix::Length(u64::from(low) << 8 | u64::from(self.byte()?)),
-            2 => match first {
-                0x80 => Prefix::Length(u32::from_be_bytes(self.array()?).into()),
-                0x81 => Prefix::Length(u64::from_be_bytes(self.array()?)),
-                _ => return Err(damaged("a length is malformed")),
-            },
-            _ => Prefix::Special(low),
-        })
+        Prefix::read(|| self.byte())?.ok_or_else(|| damaged("a length is malformed"))
     }
 
     pub(crate) fn number(&mut self) -> io::Result<u64> {

@@ -8,6 +8,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use tokio::time::timeout;
 
 use super::{Master, Old, Position, nodes};
+use crate::base::host_port;
 use crate::import::job::Failed;
 use crate::import::target::command;
 
@@ -69,7 +70,7 @@ impl Cluster {
         for node in items(items(Some(&routes)).get(1)) {
             if let [_, Reply::BulkString(host), Reply::Integer(port)] = items(Some(node)) {
                 let host = String::from_utf8_lossy(host);
-                self.addresses.insert(nodes::joined(&host, &port.to_string()));
+                self.addresses.insert(host_port(&host, port));
             }
         }
         Ok(())

@@ -15,6 +15,7 @@ use redis_protocol::resp2::types::BytesFrame as Reply;
 use super::job::Failed;
 use super::lineage::Lineage;
 use super::target::command;
+use crate::base::host_port;
 use crate::client::Identity;
 use crate::machine::rdb::file::Dialect;
 use nodes::Node;
@@ -358,7 +359,7 @@ async fn check_watched(sentinel: &mut Old, name: &str, master: &Server) -> Resul
 async fn master_of(sentinel: &mut Old, name: &str) -> Result<String, Failed> {
     let asked = [command(&["SENTINEL", "GET-MASTER-ADDR-BY-NAME", name])];
     match &strings(&sentinel.ask(&asked).await?[0])[..] {
-        [host, port] => Ok(nodes::joined(host, port)),
+        [host, port] => Ok(host_port(host, port)),
         _ => Err(Failed::told(format!("the Sentinel has no address for {name}"))),
     }
 }

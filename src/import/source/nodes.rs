@@ -1,5 +1,6 @@
 //! Reads a reply to `CLUSTER NODES`: which nodes a Redis Cluster has, and their slots.
 
+use crate::base::host_port;
 use crate::base::slot::{SLOTS, slot_of_name};
 
 /// Ranges of slots with their first and last one, in order. None of them touches the next.
@@ -100,22 +101,13 @@ fn node(line: &str, asked: &str, by_name: bool) -> Option<Node> {
         address: if is_myself {
             asked.into()
         } else {
-            joined(name.unwrap_or(ip), port)
+            host_port(name.unwrap_or(ip), port)
         },
         is_myself,
         epoch: epoch.parse().ok()?,
         slots: Slots::of(owned.iter().map(range).collect::<Option<_>>()?),
         moves_slots: !moving.is_empty(),
     })
-}
-
-/// `host:port`.
-pub(crate) fn joined(host: &str, port: &str) -> String {
-    if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    }
 }
 
 #[cfg(test)]

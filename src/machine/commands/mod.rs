@@ -70,7 +70,7 @@ pub use loans::{LOAN_MS, Lend, Loan, LoanStep, STEP_LOAN_MS, plain_loan_id, step
 pub use memcached::Memcached;
 pub use object::asks_for_access;
 pub use redo::Redo;
-pub use scan::{PageJoin, ScanCommand, cursor_at, slot_at};
+pub use scan::{PageJoin, ScanCommand, cursor_at, slot_at, split_page};
 pub use script::{Auditor, Eval, Guard};
 pub use sharing::Sharing;
 pub use split::SplitCommand;

@@ -36,11 +36,7 @@ impl Numbers {
     }
 
     pub(crate) fn next(&mut self) -> u64 {
-        // SplitMix64, like `Overlay::random`.
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        mixed ^ (mixed >> 31)
+        quorate_base::splitmix::next(&mut self.state)
     }
 
     /// A number in `0..len`.

@@ -21,8 +21,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-pub use self::spread::PageJoin;
 use self::spread::Spread;
+pub use self::spread::{PageJoin, split_page};
 use super::Command;
 use super::args::{Args, parse_i64};
 use crate::SlotSet;

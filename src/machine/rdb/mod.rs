@@ -44,6 +44,7 @@ use crate::values::ValueRef;
 pub use extras::{EXTRAS_FACT, with_extras};
 pub use json::is_json;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
+pub use reader::Prefix;
 use reader::Reader;
 pub use rewind::rewound;
 pub(crate) use stream::{DELAYED, is_reserved_group};

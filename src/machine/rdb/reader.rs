@@ -23,9 +23,27 @@ pub(crate) struct Reader<'a> {
 
 /// What precedes a string: its length, or the code of a special encoding.
 #[derive(Clone, Copy)]
-enum Prefix {
+pub enum Prefix {
     Length(u64),
     Special(u8),
+}
+
+impl Prefix {
+    /// Decodes a prefix from the bytes that `byte` returns. `None`: it is malformed.
+    #[inline]
+    pub fn read<E>(mut byte: impl FnMut() -> Result<u8, E>) -> Result<Option<Prefix>, E> {
+        let first = byte()?;
+        // The length is big-endian: its high bits, and the number of bytes that follow them.
+        let (high, more) = match first {
+            0x00..=0x7f => (first & 0x3f, first >> 6),
+            0x80 => (0, 4),
+            0x81 => (0, 8),
+            0xc0.. => return Ok(Some(Prefix::Special(first & 0x3f))),
+            _ => return Ok(None),
+        };
+        let length = (0..more).try_fold(u64::from(high), |length, _| Ok(length << 8 | u64::from(byte()?)))?;
+        Ok(Some(Prefix::Length(length)))
+    }
 }
 
 impl<'a> Reader<'a> {
@@ -59,18 +77,7 @@ impl<'a> Reader<'a> {
     }
 
     fn prefix(&mut self) -> Result<Prefix, Refused> {
-        let first = self.byte()?;
-        let low = first & 0x3f;
-        Ok(match first >> 6 {
-            0 => Prefix::Length(low.into()),
-            1 => Prefix::Length(u64::from(low) << 8 | u64::from(self.byte()?)),
-            2 => match first {
-                0x80 => Prefix::Length(u32::from_be_bytes(self.array()?).into()),
-                0x81 => Prefix::Length(u64::from_be_bytes(self.array()?)),
-                _ => return Err(Refused::Format),
-            },
-            _ => Prefix::Special(low),
-        })
+        Prefix::read(|| self.byte())?.ok_or(Refused::Format)
     }
 
     /// A length-encoded number: a count of bytes or elements, or any other number that isn't negative.

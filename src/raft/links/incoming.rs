@@ -179,14 +179,7 @@ impl Incoming {
         self.transfers
             .lock()
             .retain(|_, transfer| transfer.heard.elapsed() < SILENCE);
-        let snapshots = self.snapshots.clone();
-        let tidied = blocking(move || {
-            snapshots.tidy();
-            Ok(())
-        });
-        if let Err(e) = tidied.await {
-            tracing::debug!("cannot delete old snapshots yet: {e}");
-        }
+        crate::state::snapshot::tidy(&self.snapshots).await;
     }
 }
 

@@ -312,13 +312,8 @@ impl Group {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::members::set::tests::members;
     use quorate_storage::Record;
-
-    fn members(voters: &[&[NodeId]], learners: &[NodeId]) -> Members {
-        let sets = voters.iter().map(|set| set.iter().copied().collect());
-        let membership = Membership::new_with_defaults(sets.collect(), learners.iter().copied());
-        Members::from(&membership)
-    }
 
     /// The next step of node 1, which leads, to move a replica from `from` to `to`. Node 5 has not caught up.
     fn step(members: &Members, to: Option<NodeId>, from: Option<NodeId>) -> Step {

@@ -101,11 +101,11 @@ impl From<&Membership> for Members {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
     /// Members with these sets of voters and these learners.
-    fn members(voters: &[&[NodeId]], learners: &[NodeId]) -> Members {
+    pub(crate) fn members(voters: &[&[NodeId]], learners: &[NodeId]) -> Members {
         let sets = voters.iter().map(|set| set.iter().copied().collect());
         let membership = Membership::new_with_defaults(sets.collect(), learners.iter().copied());
         Members::from(&membership)

@@ -4,7 +4,7 @@ use std::{fmt, io};
 
 use crate::SnapshotMeta;
 use quorate_base::codec::CodecError;
-use quorate_host::random_u64;
+use quorate_host::{blocking, random_u64};
 use quorate_machine::{Frozen, Machine, Thaw};
 use quorate_storage::{SnapshotPin, Snapshots};
 
@@ -18,6 +18,18 @@ pub(crate) struct SnapshotHandle {
 impl fmt::Debug for SnapshotHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "SnapshotHandle({})", self.claim.name())
+    }
+}
+
+/// Deletes old snapshots that nobody reads. If that fails, the node's periodic cleanup tries again.
+pub(crate) async fn tidy(snapshots: &Snapshots) {
+    let snapshots = snapshots.clone();
+    let tidied = blocking(move || {
+        snapshots.tidy();
+        Ok(())
+    });
+    if let Err(e) = tidied.await {
+        tracing::debug!("cannot delete old snapshots yet: {e}");
     }
 }
 

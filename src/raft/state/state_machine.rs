@@ -162,7 +162,7 @@ impl StateMachine {
             Err(e) => {
                 self.note_failure(e);
                 // Deletes the incomplete snapshot, because the next one needs the space.
-                self.tidy().await;
+                snapshot::tidy(&self.snapshots).await;
             }
         }
         written
@@ -246,21 +246,9 @@ impl StateMachine {
         self.shared.with(|state| state.snapshot_offered = Some(written));
     }
 
-    /// Deletes old snapshots that nobody reads. If that fails, the node's periodic cleanup tries again.
-    async fn tidy(&self) {
-        let snapshots = self.snapshots.clone();
-        let tidied = blocking(move || {
-            snapshots.tidy();
-            Ok(())
-        });
-        if let Err(e) = tidied.await {
-            tracing::debug!("old snapshots are not deleted yet: {e}");
-        }
-    }
-
     async fn discard(&self, name: &str) {
         self.snapshots.discard(name);
-        self.tidy().await;
+        snapshot::tidy(&self.snapshots).await;
     }
 
     /// Makes `name` the current snapshot, durably, and discards the previous one. If there is a newer one, discards `name` instead,

@@ -60,8 +60,7 @@ impl Host {
         match self.ip {
             Some(ip) => SocketAddr::new(ip, *port).to_string(),
             None if self.is_unix() => format!("{name}/.s.PGSQL.{port}"),
-            None if name.contains(':') => format!("[{name}]:{port}"),
-            None => format!("{name}:{port}"),
+            None => quorate_base::host_port(name, port),
         }
     }
 

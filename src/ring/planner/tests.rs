@@ -579,10 +579,9 @@ fn single_replicas_grow_only_when_three_nodes_are_there() {
 }
 
 #[test]
-fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is_final() {
+fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node() {
     let mut world = World::new(3, 3, 0);
-    let created = |world: &mut World, version| {
-        world.map.version = version;
+    let created = |world: &mut World| {
         world.plan();
         world.map.fresh.len()
     };
@@ -594,7 +593,7 @@ fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is
         },
     ));
     assert_eq!(
-        created(&mut world, 4),
+        created(&mut world),
         0,
         "its config has asked for one on three nodes"
     );
@@ -604,7 +603,7 @@ fn a_cluster_that_has_grown_gets_a_coordinator_for_each_node_once_its_upgrade_is
         .values_mut()
         .skip(1)
         .for_each(|member| member.nonce = 7);
-    assert_eq!((created(&mut world, 3), created(&mut world, 4)), (0, 3));
+    assert_eq!(created(&mut world), 3);
     for (formed, usable) in [(2, 1), (1, 3), (3, 4)] {
         world.change(MapChange::Formed(GroupId::Coordinator(formed)));
         assert_eq!(world.map.coordinators(), usable);

@@ -74,8 +74,8 @@ async fn ask_for_ends(archive: &Archive, router: &Router, limit: Instant) -> Log
     };
     let nodes = router.linked().into_iter().chain([router.me()]);
     let mut ends: Vec<LogEnd> = Vec::new();
-    for reply in join_all(nodes.map(|node| router.ask_node(node, &request, limit))).await {
-        if let Some(PeerReply::LogEnds(told)) = reply {
+    for (_, reply) in router.ask_nodes(nodes, &request, limit).await {
+        if let PeerReply::LogEnds(told) = reply {
             ends.extend(told);
         }
     }

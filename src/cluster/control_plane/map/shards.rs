@@ -80,7 +80,7 @@ pub async fn shards(node: &Node) -> Result<Vec<ShardRow>> {
         of_shard.and_then(|(_, load)| load.as_deref())
     };
     let moves = slots_rows(&map, &seen, progress);
-    let ring = Ring::from_map(node.first_ring(), &map.slots);
+    let ring = Ring::from_map(node.planner().first_ring(), &map.slots);
     let stored = node.settings().stored();
     let actions = stored.shard_actions();
     let rows = ids.iter().zip(loads).map(|(&shard, load)| ShardRow {
@@ -190,7 +190,7 @@ async fn map_with_owners(node: &Node) -> Result<Box<ClusterMap>> {
     if !map.slots.owners.is_empty() {
         return Ok(map);
     }
-    let owners = node.first_ring().owners().to_vec();
+    let owners = node.planner().first_ring().owners().to_vec();
     change_map(node, &Context::default(), MapChange::Owners(owners)).await?;
     read_map(node).await
 }

@@ -285,13 +285,7 @@ pub fn client_addresses(map: &ClusterMap) -> Vec<String> {
         .filter_map(|member| reached_at(&member.client, &member.peer));
     places
         .filter(|(host, _)| !host.is_empty())
-        .map(|(host, port)| {
-            if host.contains(':') {
-                format!("[{host}]:{port}")
-            } else {
-                format!("{host}:{port}")
-            }
-        })
+        .map(|(host, port)| quorate_base::host_port(&host, port))
         .collect()
 }
 

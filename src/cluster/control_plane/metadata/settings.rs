@@ -88,8 +88,8 @@ impl LocalSettings {
             let (replicas, limit) = (router.map().replicas(HOME), Instant::now() + POLL_EVERY);
             let request = PeerRequest::StoredSettings(self.settings.stored().version());
             let asked = router.linked().into_iter().filter(|node| replicas.contains(node));
-            for reply in join_all(asked.map(|node| router.ask_node(node, &request, limit))).await {
-                if let Some(PeerReply::StoredSettings(Some(stored))) = reply {
+            for (_, reply) in router.ask_nodes(asked, &request, limit).await {
+                if let PeerReply::StoredSettings(Some(stored)) = reply {
                     self.learn_settings(&stored, &router);
                 }
             }

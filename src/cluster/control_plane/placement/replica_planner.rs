@@ -154,11 +154,8 @@ impl Watch {
         away.retain(|node| *node != router.me() && !linked.contains(node));
         if !away.is_empty() {
             let limit = Instant::now() + ANSWER;
-            let asked = linked
-                .iter()
-                .map(|&node| router.ask_node(node, &PeerRequest::About, limit));
-            for reply in join_all(asked).await {
-                if let Some(PeerReply::About(about)) = reply {
+            for (_, reply) in router.ask_nodes(linked, &PeerRequest::About, limit).await {
+                if let PeerReply::About(about) = reply {
                     away.retain(|node| about.unlinked.iter().any(|(other, _)| other == node));
                 }
             }
@@ -185,14 +182,11 @@ impl Watch {
         }
         self.measured = Some(Instant::now());
         let limit = Instant::now() + ANSWER;
-        let nodes: Vec<NodeId> = router.linked().into_iter().chain([router.me()]).collect();
-        let asked = nodes
-            .iter()
-            .map(|&node| router.ask_node(node, &PeerRequest::About, limit));
-        let (replies, mut sizes) = (join_all(asked).await, Vec::new());
+        let (nodes, mut sizes) = (router.linked().into_iter().chain([router.me()]), Vec::new());
+        let replies = router.ask_nodes(nodes, &PeerRequest::About, limit).await;
         self.room.clear();
-        for (&node, reply) in nodes.iter().zip(replies) {
-            let Some(PeerReply::About(about)) = reply else {
+        for (node, reply) in replies {
+            let PeerReply::About(about) = reply else {
                 continue;
             };
             let below_maxmemory =

@@ -118,7 +118,7 @@ impl Halting {
         let (request, limit) = (PeerRequest::Absences(node, own), Instant::now() + TELL_EVERY);
         let all = router.linked().into_iter().chain([node]);
         // A node that misses this gets the next list, or forgets the last one.
-        join_all(all.map(|to| router.ask_node(to, &request, limit))).await;
+        router.ask_nodes(all, &request, limit).await;
     }
 
     async fn halt(&self, group: GroupId, entry: EntryId, obstacle: HaltReason) -> Halt {

@@ -143,9 +143,8 @@ impl Repairing {
                 "node {first}: run `quorate recover` of this release there and start it, or name it in --lost on all nodes"
             ));
             let (request, limit) = (PeerRequest::ClusterState, Instant::now() + ANSWER);
-            let replies = join_all(others.iter().map(|&node| router.ask_node(node, &request, limit))).await;
-            for (node, reply) in others.into_iter().zip(replies) {
-                if let Some(PeerReply::ClusterState(theirs)) = reply {
+            for (node, reply) in router.ask_nodes(others, &request, limit).await {
+                if let PeerReply::ClusterState(theirs) = reply {
                     state.users.learn(theirs.users);
                     state.local_settings.learn_settings(&theirs.settings, router);
                     router.map().learn(theirs.map);
@@ -169,7 +168,7 @@ impl Repairing {
             return Some(());
         }
         let held = self.all_holdings(map).await;
-        let (first, id) = (self.node.first_ring().owners(), self.pending.id(term));
+        let (first, id) = (self.node.planner().first_ring().owners(), self.pending.id(term));
         let mapped = if map.slots.owners.is_empty() {
             first
         } else {
@@ -221,15 +220,11 @@ impl Repairing {
     /// Where the survivors' logs ended. Any one entry of a shard gives a safe bound, and the latest the lowest.
     async fn last_entries(&self) -> LastEntries {
         let (map, limit) = (self.node.known_map(), Instant::now() + ANSWER);
-        let others = map
-            .nodes
-            .keys()
-            .filter(|node| **node != self.node.id() && !self.pending.lost.contains(node));
-        let request = PeerRequest::LastEntries;
-        let asked = others.map(|&node| self.router().ask_node(node, &request, limit));
-        let mut all = self.pending.last_entries.clone();
-        for reply in join_all(asked).await {
-            if let Some(PeerReply::LastEntries(theirs)) = reply {
+        let is_other = |node: &NodeId| *node != self.node.id() && !self.pending.lost.contains(node);
+        let others: Vec<NodeId> = map.nodes.keys().copied().filter(is_other).collect();
+        let (request, mut all) = (PeerRequest::LastEntries, self.pending.last_entries.clone());
+        for (_, reply) in self.router().ask_nodes(others, &request, limit).await {
+            if let PeerReply::LastEntries(theirs) = reply {
                 for (shard, entry) in theirs {
                     let known = all.entry(shard).or_insert(entry);
                     *known = entry.max(*known);

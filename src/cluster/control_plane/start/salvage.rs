@@ -156,7 +156,7 @@ async fn rewrite_groups(store: &Store, lost: &BTreeSet<NodeId>) -> Result<Salvag
     }
     if !records.is_empty() {
         // One frame of the journal holds all records, so after a crash either all of them are there or none.
-        write(&journal, records).await?;
+        journal.append_durably(records).await?;
     }
     let mut left = map.nodes.iter().filter(|(node, _)| !lost.contains(node));
     let is_gone = |voters: &Vec<NodeId>| voters.iter().all(|node| lost.contains(node));
@@ -198,14 +198,6 @@ fn id_without(cluster_id: u128, lost: &BTreeSet<NodeId>) -> u128 {
     let mut bytes = cluster_id.to_le_bytes().to_vec();
     bytes.extend(lost.iter().flat_map(|node| node.to_le_bytes()));
     xxh3_128(&bytes)
-}
-
-async fn write(journal: &Journal, records: Vec<Record>) -> io::Result<()> {
-    let (tx, rx) = oneshot::channel();
-    // Sending fails only if this future was dropped.
-    let done = Box::new(move |result| drop(tx.send(result)));
-    journal.append(records, Some(done))?;
-    rx.await.map_err(io::Error::other)?
 }
 
 #[cfg(test)]

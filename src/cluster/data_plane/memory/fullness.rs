@@ -180,12 +180,8 @@ impl Fullnesses {
         let request = |report| PeerRequest::Memory(MemoryRequest::Full(me, report));
         let requests: Vec<_> = reports.into_iter().map(request).collect();
         let until = Instant::now() + HEARD_LASTS;
-        let to_all = |request| {
-            nodes
-                .iter()
-                .map(move |&node| router.ask_node(node, request, until))
-        };
-        join_all(requests.iter().flat_map(to_all).collect::<Vec<_>>()).await;
+        let to_all = |request| router.ask_nodes(nodes.to_vec(), request, until);
+        join_all(requests.iter().map(to_all).collect::<Vec<_>>()).await;
     }
 
     /// Logs when `maxmemory` has writes refused, and when that is over. `guard.rs` logs the same of the machine's memory.

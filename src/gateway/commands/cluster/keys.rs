@@ -7,7 +7,7 @@ use quorate_base::Reply;
 use quorate_base::slot::{SLOTS, slot_of_name};
 use quorate_cluster::Node;
 use quorate_machine::Command;
-use quorate_machine::commands::{self, Where, cursor_at, parse_i64, slot_at};
+use quorate_machine::commands::{self, Where, cursor_at, parse_i64, slot_at, split_page};
 
 /// Keys to read from a slot at a time.
 const PAGE: usize = 1000;
@@ -54,8 +54,8 @@ async fn in_slot(node: &Node, slot: u16, most: usize) -> Result<Vec<Reply>, Repl
     while found.len() < most && slot_at(cursor) == Some(slot) {
         let scan = scan(node, cursor, most.min(PAGE))?;
         let mut replies = burst::run_all(node, vec![Item::Run(scan)]).await;
-        let (next, names) = page(replies.pop().unwrap_or(Reply::Nil))?;
-        cursor = next;
+        let (next, names) = split_page(replies.pop().unwrap_or(Reply::Nil))?;
+        cursor = next.unwrap_or(0);
         // The page goes on with the shard's next slots.
         let is_here = |name: &Reply| matches!(name, Reply::Bulk(name) if slot_of_name(name) == slot);
         found.extend(names.into_iter().filter(is_here));
@@ -73,24 +73,10 @@ fn scan(node: &Node, cursor: u64, count: usize) -> Result<Command, Reply> {
     let spec = commands::find(b"scan").ok_or_else(Reply::syntax)?;
     let mut command = commands::parse_in(spec, &words.map(Bytes::from), at)?;
     if let Command::Scan(scan) = &mut command {
-        let ring = node.first_ring();
+        let ring = node.planner().first_ring();
         scan.find_shard(ring.shards(), |slot| ring.shard_of_slot(slot));
     }
     Ok(command)
-}
-
-/// The next cursor and the keys in a reply to `SCAN`.
-fn page(reply: Reply) -> Result<(u64, Vec<Reply>), Reply> {
-    let Reply::Array(parts) = reply else {
-        return Err(reply);
-    };
-    match <[Reply; 2]>::try_from(parts) {
-        Ok([Reply::Bulk(next), Reply::Array(names)]) => {
-            let next = std::str::from_utf8(&next).ok().and_then(|next| next.parse().ok());
-            Ok((next.unwrap_or(0), names))
-        }
-        _ => Err(Reply::err("ERR stopped: SCAN has no page")),
-    }
 }
 
 #[cfg(test)]
@@ -111,7 +97,7 @@ mod tests {
     fn a_page_of_keys_is_taken_apart_and_an_error_is_passed_on() {
         let keys = vec![Reply::bulk("a")];
         let reply = Reply::Array(vec![Reply::bulk("17"), Reply::Array(keys.clone())]);
-        assert_eq!(page(reply), Ok((17, keys)));
-        assert_eq!(page(Reply::syntax()), Err(Reply::syntax()));
+        assert_eq!(split_page(reply), Ok((Some(17), keys)));
+        assert_eq!(split_page(Reply::syntax()), Err(Reply::syntax()));
     }
 }

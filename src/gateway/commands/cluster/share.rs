@@ -34,7 +34,7 @@ pub(crate) fn confined(node: &Node, shared: &Shared, mut command: Command) -> It
     if let Command::Scan(scan) = &mut command {
         let own = || map::topology(node).slots_at(node.id());
         let slots = slots_to_scan(&mut shared.scanned.lock(), scan.begins(), own);
-        let ring = node.first_ring();
+        let ring = node.planner().first_ring();
         scan.keep_to(slots, |slot| ring.shard_of_slot(slot));
     }
     match command {

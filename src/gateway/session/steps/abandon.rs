@@ -22,6 +22,7 @@ use crate::session::requests::Session;
 use quorate_base::{Mutant, RequestId, mutant};
 use quorate_cluster::{Context, Execution, Node};
 use quorate_machine::Command;
+use quorate_machine::Rules;
 use quorate_machine::commands::{self, Loan, LoanStep, step_loan_id};
 
 fn undecided() -> StepOutcome {
@@ -41,7 +42,7 @@ async fn rule_out(node: &Node, id: RequestId) -> Result<bool, StepOutcome> {
 fn undoing(node: &Node, step: RequestId, popped: BTreeMap<Bytes, Vec<Loan>>) -> Vec<Command> {
     let mut commands = Vec::new();
     for (key, loans) in popped {
-        if node.knows_claims() && !mutant::is(Mutant::ReturnUnnumbered) {
+        if node.follows(Rules::CLAIMED_LOANS) && !mutant::is(Mutant::ReturnUnnumbered) {
             // The leader or the node of the step may have returned them already.
             let (id, is_abandoned) = (step_loan_id(step), true);
             commands.push(

@@ -23,6 +23,7 @@ use crate::session::waiting::Waited;
 use quorate_base::database::{LEDGERS, key_in, split};
 use quorate_base::{Mutant, Reply, RequestId, mutant};
 use quorate_machine::Command;
+use quorate_machine::Rules;
 use quorate_machine::commands::step_loan_id;
 
 /// An entry of the state covers so many steps, so the state of a busy worker seldom changes.
@@ -157,7 +158,7 @@ impl Session {
     ) -> Waited {
         let is_recent = |step: &StepLoans| step.began.elapsed() < UNDONE_WITHIN;
         let has_left = !steps.may_be_copy
-            && self.node.knows_claims()
+            && self.node.follows(Rules::CLAIMED_LOANS)
             && self.replies.step.as_ref().is_some_and(is_recent)
             && matches!(
                 steps.stream.read_buf(&mut steps.input.buffer).now_or_never(),

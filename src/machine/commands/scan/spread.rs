@@ -72,7 +72,7 @@ impl PageJoin {
     pub fn join(&self, pages: Vec<Reply>) -> Reply {
         let mut read = Vec::with_capacity(pages.len());
         for page in pages {
-            match taken_apart(page) {
+            match split_page(page) {
                 Ok(page) => read.push(page),
                 Err(other) => return other,
             }
@@ -108,7 +108,7 @@ impl PageJoin {
 }
 
 /// The next cursor, unless the shard has no more keys, and the keys of a page. Otherwise the reply is an error.
-fn taken_apart(page: Reply) -> Result<(Option<u64>, Vec<Reply>), Reply> {
+pub fn split_page(page: Reply) -> Result<(Option<u64>, Vec<Reply>), Reply> {
     let Reply::Array(parts) = page else {
         return Err(page);
     };

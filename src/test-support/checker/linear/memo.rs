@@ -7,6 +7,8 @@
 use std::collections::HashSet;
 use std::hash::{BuildHasherDefault, DefaultHasher, Hash};
 
+use quorate_base::splitmix::mix;
+
 /// The sum for a set of calls.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 pub(super) struct Fingerprint(u128);
@@ -24,15 +26,7 @@ impl Fingerprint {
 /// The pseudo-random number of a call.
 fn scatter(operation: usize) -> u128 {
     let seed = operation as u64;
-    u128::from(split_mix(seed)) << 64 | u128::from(split_mix(!seed))
-}
-
-/// SplitMix64 (Steele, Lea, Flood 2014).
-fn split_mix(seed: u64) -> u64 {
-    let mut z = seed.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-    z ^ (z >> 31)
+    u128::from(mix(seed)) << 64 | u128::from(mix(!seed))
 }
 
 /// A hash set with a fixed seed, so that runs are reproducible. Nothing iterates over it.
