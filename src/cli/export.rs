@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use clap::Args;
-use indicatif::{ProgressBar, ProgressStyle};
+use indicatif::ProgressBar;
 use quorate::config::url_scheme;
 use quorate::machine::rdb::file::{FEED_FACT, facts};
 use quorate::machine::rdb::trailer;

@@ -50,7 +50,8 @@ fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-fn number(line: &[u8]) -> io::Result<i64> {
+/// As a float, it accepts `inf`, `-inf` and `nan`, which the protocol has.
+fn number<T: std::str::FromStr>(line: &[u8]) -> io::Result<T> {
     let text = std::str::from_utf8(line).ok();
     let number = text.and_then(|text| text.parse().ok());
     number.ok_or_else(|| invalid("the reply has an invalid number"))
@@ -58,20 +59,13 @@ fn number(line: &[u8]) -> io::Result<i64> {
 
 /// A length or a count. `None` for -1, which stands for nil.
 fn length(line: &[u8]) -> io::Result<Option<usize>> {
-    match number(line)? {
+    match number::<i64>(line)? {
         -1 => Ok(None),
         length => match usize::try_from(length) {
             Ok(length) if length <= FRAME_BYTES_MAX => Ok(Some(length)),
             _ => Err(invalid("the reply is too large")),
         },
     }
-}
-
-fn double(line: &[u8]) -> io::Result<f64> {
-    // Accepts `inf`, `-inf` and `nan`, as the protocol has them.
-    let text = std::str::from_utf8(line).ok();
-    let number = text.and_then(|text| text.parse().ok());
-    number.ok_or_else(|| invalid("the reply has an invalid number"))
 }
 
 fn take(input: &mut BytesMut, length: usize) -> Bytes {
@@ -193,7 +187,7 @@ impl Decoder {
                 b'+' => Value::Status(Bytes::copy_from_slice(line)),
                 b'-' => Value::Error(Bytes::copy_from_slice(line)),
                 b':' => Value::Int(number(line)?),
-                b',' => Value::Double(double(line)?),
+                b',' => Value::Double(number(line)?),
                 b'#' => Value::Bool(line == b"t"),
                 b'(' => Value::BigNumber(Bytes::copy_from_slice(line)),
                 b'_' => Value::Nil,

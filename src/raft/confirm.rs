@@ -278,8 +278,8 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::links::link::{Dispatch, LinkOptions, Responder};
-    use quorate_host::{Listener, Tcp};
+    use crate::links::link::{Dispatch, Responder};
+    use quorate_host::Listener;
 
     /// A peer that holds every vote, or never answers.
     struct Peer {
@@ -310,14 +310,7 @@ mod tests {
         let peers: BTreeMap<NodeId, String> = (1..).zip(listeners.iter().map(address)).collect();
         let mut all = Vec::new();
         for (node, listener) in (1..).zip(listeners) {
-            let links = Links::new(LinkOptions {
-                node,
-                network: Arc::new(Tcp),
-                peers: peers.clone(),
-                layout: String::new(),
-                threads: 1,
-                election_min: Duration::ZERO,
-            });
+            let links = Links::for_test(node, &peers, 1);
             links.set_dispatch(Arc::new(Peer { silent: node == 3 }));
             links.start(Listener::Tcp(listener));
             all.push(links);

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::halting::Gate;

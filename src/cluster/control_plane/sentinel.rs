@@ -12,15 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
+use quorate_base::NodeId;
 use quorate_base::bounds::SENTINEL_HOSTS_MAX;
-use quorate_base::{GroupId, NodeId};
 
 /// Time for the other nodes to answer. A frozen one delays clients by this much, until its link counts as broken.
 const TIMEOUT: Duration = Duration::from_millis(250);

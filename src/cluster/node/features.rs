@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use super::Node;
@@ -17,13 +16,12 @@ use crate::data_plane::executor::guests::Guards;
 use crate::data_plane::memory::nodes_here;
 use crate::data_plane::pubsub::PubSub;
 use crate::data_plane::scripts::Scripts;
-use crate::data_plane::tracking::{Inbox, Placed, Tracking, TrackingOptions};
+use crate::data_plane::tracking::{Placed, Tracking};
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::payloads::{ClientPause, Kind, Source};
 use crate::settings::Settings;
 use quorate_base::{GroupId, NodeId, Reply};
 use quorate_host::tls::Credentials;
-use quorate_machine::commands::Spec;
 use quorate_machine::{ChannelMessage, Rules, Shard};
 use quorate_raft::Group;
 

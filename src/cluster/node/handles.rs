@@ -1,6 +1,5 @@
 //! Hands out a node's components, with shortcuts to what most requests need of them.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use redis_protocol::resp2::types::BytesFrame as Reply;
 use tokio::time::timeout;
 
-use super::{Master, Old, Position, nodes};
+use super::{Master, Old, Position};
 use crate::base::host_port;
 use crate::import::job::Failed;
 use crate::import::target::command;

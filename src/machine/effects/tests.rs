@@ -18,7 +18,7 @@ fn run(keyspace: &mut Keyspace, lines: &[&str]) -> Vec<Command> {
         effects.extend(own, &writes);
         writes.apply(keyspace, 1);
     }
-    effects.commit(keyspace, NOW).0
+    effects.commit(keyspace, NOW)
 }
 
 fn shown(keyspace: &Keyspace) -> Vec<String> {
@@ -52,7 +52,7 @@ fn committed(before: &Keyspace, lines: &[&str]) -> usize {
 }
 
 /// Two values of each type, of more than 10 KB each.
-fn large_values(rules: Rules) -> Keyspace {
+fn large_values() -> Keyspace {
     let long = "x".repeat(10_000);
     let mut keyspace = Keyspace::default();
     for n in ["", "2"] {
@@ -68,14 +68,14 @@ fn large_values(rules: Rules) -> Keyspace {
         ];
         run(&mut keyspace, &lines.each_ref().map(String::as_str));
     }
-    keyspace.rules = rules;
+    keyspace.rules = crate::Rules::NEWEST;
     keyspace
 }
 
 /// `tests/machine/examples.rs` checks an ordinary edit by each command.
 #[test]
-fn edits_are_committed_without_the_value_when_they_expire_meanwhile_and_during_an_upgrade() {
-    let (keyspace, during_upgrade) = (large_values(Rules::NEWEST), large_values(Rules::STAMPS));
+fn edits_are_committed_without_the_value_when_they_expire_meanwhile() {
+    let keyspace = large_values();
     for edit in [
         "PEXPIREAT z 1000050",
         "HPEXPIRE h 50 FIELDS 1 n",
@@ -86,10 +86,7 @@ fn edits_are_committed_without_the_value_when_they_expire_meanwhile_and_during_a
     ] {
         assert!(committed(&keyspace, &[edit]) < 400, "{edit}");
     }
-    for edit in ["HSET h b 1", "LMOVE l l2 LEFT RIGHT", "XADD x * f v", "SPOP s"] {
-        assert!(committed(&during_upgrade, &[edit]) < 400, "{edit}");
-    }
-    committed(&during_upgrade, &["XCLAIM x g d 0 1-1; RENAME z {z}a"]);
+    committed(&keyspace, &["XCLAIM x g d 0 1-1; RENAME z {z}a"]);
 }
 
 #[test]
@@ -100,7 +97,7 @@ fn several_transactions_are_committed_as_the_sum_of_their_changes() {
         "HSET h b 2; RENAME n m; RENAME z2 {z2}a; ZADD z2 1 new; ZREM {z2}a a",
         "DEL m active; SET gone 1; DEL gone; HINCRBY h n 4; EXPIRE t 100",
     ];
-    let keyspace = large_values(Rules::NEWEST);
+    let keyspace = large_values();
     assert!(committed(&keyspace, &lines) < 2000);
     committed(&keyspace, &["LPOP l; SWAPDB 0 1; RPUSH l x", "RPUSH l y"]);
     committed(

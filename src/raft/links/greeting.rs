@@ -159,12 +159,11 @@ pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use std::collections::BTreeMap;
-    use std::sync::Arc;
 
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::{ClusterData, LinkOptions, Links, PeerHello};
+    use crate::{ClusterData, Links, PeerHello};
     use quorate_host::{Listener, Network, Tcp};
 
     /// Otherwise a node that has lost its disk as well, and is linked only with that one, would take the cluster for a new one.
@@ -177,14 +176,7 @@ mod tests {
         let address = |listener: &TcpListener| listener.local_addr().expect("an address").to_string();
         let peers = BTreeMap::from([(1, address(&listeners[0])), (2, address(&listeners[1]))]);
         let links = listeners.into_iter().zip(1..).map(|(listener, node)| {
-            let links = Links::new(LinkOptions {
-                node,
-                network: Arc::new(Tcp),
-                peers: peers.clone(),
-                layout: String::new(),
-                threads: 1,
-                election_min: Duration::ZERO,
-            });
+            let links = Links::for_test(node, &peers, 1);
             links.start(Listener::Tcp(listener));
             links
         });

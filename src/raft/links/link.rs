@@ -61,6 +61,20 @@ pub struct LinkOptions {
     pub election_min: Duration,
 }
 
+#[cfg(test)]
+impl Links {
+    pub(crate) fn for_test(node: NodeId, peers: &BTreeMap<NodeId, String>, threads: usize) -> Links {
+        Links::new(LinkOptions {
+            node,
+            network: Arc::new(quorate_host::Tcp),
+            peers: peers.clone(),
+            layout: String::new(),
+            threads,
+            election_min: Duration::ZERO,
+        })
+    }
+}
+
 /// What a node knows of its cluster's data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ClusterData {

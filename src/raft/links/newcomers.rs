@@ -252,7 +252,7 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::LinkOptions;
+
     use quorate_host::{Listener, Tcp};
 
     const TIMEOUT: Duration = Duration::from_secs(20);
@@ -261,17 +261,6 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("an address").to_string();
         (listener, address)
-    }
-
-    fn links(node: u64, peers: &BTreeMap<u64, String>) -> Links {
-        Links::new(LinkOptions {
-            node,
-            network: Arc::new(Tcp),
-            peers: peers.clone(),
-            layout: String::new(),
-            threads: 1,
-            election_min: Duration::ZERO,
-        })
     }
 
     /// A server that sends these bytes to everyone, reads a greeting, and closes the connection.
@@ -291,7 +280,7 @@ mod tests {
     async fn a_newcomer_is_answered_beside_the_peers() {
         let ((first, one), (second, two)) = (port().await, port().await);
         let peers = BTreeMap::from([(1, one.clone()), (2, two)]);
-        let (links, other) = (links(1, &peers), links(2, &peers));
+        let (links, other) = (Links::for_test(1, &peers, 1), Links::for_test(2, &peers, 1));
         links.start(Listener::Tcp(first));
         let starting = ask_as_newcomer(&Tcp, &one, b"me").await;
         assert_eq!(starting, Err(Unanswered::Away("it is starting".into())));

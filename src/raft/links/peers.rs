@@ -138,14 +138,14 @@ impl Links {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
+
     use std::time::Duration;
 
     use tokio::net::TcpListener;
 
     use super::*;
-    use crate::links::link::LinkOptions;
-    use quorate_host::{Listener, Tcp};
+
+    use quorate_host::Listener;
 
     fn addresses(all: &[(NodeId, &str)]) -> BTreeMap<NodeId, String> {
         all.iter()
@@ -168,14 +168,7 @@ mod tests {
     }
 
     fn links(node: NodeId, peers: &BTreeMap<NodeId, String>, listener: TcpListener) -> Links {
-        let links = Links::new(LinkOptions {
-            node,
-            network: Arc::new(Tcp),
-            peers: peers.clone(),
-            layout: String::new(),
-            threads: 1,
-            election_min: std::time::Duration::ZERO,
-        });
+        let links = Links::for_test(node, peers, 1);
         links.start(Listener::Tcp(listener));
         links
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::rpc::activity::{ActivityReply, ActivityRequest};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::NodeId;
 
 /// Time for a node to answer, besides that for its work.
 pub(super) const ANSWER: Duration = Duration::from_millis(1500);

@@ -5,10 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::LogEnd;
 use crate::rpc::router::Router;

@@ -10,7 +10,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::Instant;
 
 use crate::rpc::agreed::{Agreed, HOME};

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::NodeId;
 
 /// Pause before a node is tried again.
 const PAUSE: Duration = Duration::from_millis(20);

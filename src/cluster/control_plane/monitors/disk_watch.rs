@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::NodeId;
 use quorate_host::{blocking, until_beat};
 use quorate_raft::{DiskLevel, Group, Groups, Links};
 use quorate_storage::Journal;

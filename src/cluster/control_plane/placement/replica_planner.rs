@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use crate::control_plane::monitors::members;

@@ -4,13 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::replicas::Replicas;
 use crate::rpc::absences::{Absence, EntryCall, EntryReply, EntryRequest, Halt};
-use crate::rpc::agreed::HOME;
 use crate::rpc::messages::PeerRequest;
 use quorate_base::GroupId;
 use quorate_host::{blocking, until_beat};

@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep};
 
 use crate::control_plane::membership::remembered::{keep_inherited, with_store};
 use crate::node::Node;
-use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use quorate_base::NodeId;

@@ -10,7 +10,6 @@ use std::io;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use tokio::sync::oneshot;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::control_plane::membership::remembered::last_map;
@@ -18,7 +17,7 @@ use quorate_base::{GroupId, NodeId, codec};
 
 use quorate_raft::{Remainder, last_batch, remainder};
 use quorate_ring::recovery::LastEntries;
-use quorate_storage::{Identity, Journal, Record, Store};
+use quorate_storage::{Identity, Journal, Store};
 
 /// Name of the record with the cluster's id before, and the lost nodes, until all is done and repaired.
 const BEGUN: &str = "salvage";

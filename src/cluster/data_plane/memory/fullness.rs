@@ -17,7 +17,7 @@ use crate::rpc::payloads::Fullness;
 use crate::rpc::payloads::MemoryRequest;
 use crate::rpc::router::Router;
 use crate::settings::Settings;
-use quorate_base::{GroupId, NodeId};
+use quorate_base::NodeId;
 use quorate_raft::Used;
 
 /// How long a report of another node is valid.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use crate::data_plane::blocking::contention::Contention;
@@ -24,7 +23,6 @@ use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
 use crate::rpc::sent::Wait;
 use crate::settings::Settings;
-use quorate_base::GroupId;
 use quorate_machine::Condition;
 use quorate_machine::commands::{Need, Waits};
 

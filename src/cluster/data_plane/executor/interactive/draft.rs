@@ -9,7 +9,7 @@ use super::moment::Moment;
 use crate::data_plane::executor::computed::fetcher::{ByKey, Fetched, as_of, soonest};
 use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::{Events, Micros, Millis, Mutant, mutant};
-use quorate_machine::{ChannelMessage, Command, Condition, Effects, KeyContent, Publication, Rules};
+use quorate_machine::{ChannelMessage, Command, Condition, Effects, KeyContent, Publication};
 use quorate_txn::{Changes, Execution};
 
 pub struct Draft {

@@ -3,16 +3,13 @@
 //! Correctness doesn't depend on looking before a run, since another gateway may be running a copy and have no record of it yet. The
 //! coordinator refuses a commit under a number that has an outcome.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::ShardOutcome;
 use super::number::Number;
-use super::options::WriteOptions;
 use super::settler::Settler;
 use super::writer::{Writer, by_shard};
 use crate::data_plane::executor::context::Context;
@@ -24,7 +21,7 @@ use crate::rpc::sent::Sent;
 use quorate_base::slot::slot_of;
 use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, Rollback, mutant};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{Decision, Fate, Read, ReadOutcome, Rules, Seen, Terms};
+use quorate_machine::{Decision, Read, Seen};
 use quorate_ring::Ring;
 use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan};
 

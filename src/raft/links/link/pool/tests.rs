@@ -6,9 +6,9 @@ use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::links::link::{Dispatch, LinkOptions, Responder};
+use crate::links::link::{Dispatch, Responder};
 use crate::links::wire::{Call, Return};
-use quorate_host::{Listener, Tcp};
+use quorate_host::Listener;
 
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -37,14 +37,7 @@ async fn pair(threads: [usize; 2]) -> [Links; 2] {
         .map(|(node, listener)| (*node, address(listener)))
         .collect();
     nodes.map(|(node, listener)| {
-        let links = Links::new(LinkOptions {
-            node,
-            network: Arc::new(Tcp),
-            peers: peers.clone(),
-            layout: String::new(),
-            threads: threads[node as usize - 1],
-            election_min: std::time::Duration::ZERO,
-        });
+        let links = Links::for_test(node, &peers, threads[node as usize - 1]);
         links.set_dispatch(Arc::new(TaskIds));
         links.start(Listener::Tcp(listener));
         links
