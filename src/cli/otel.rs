@@ -147,7 +147,7 @@ impl Exporter for Otel {
         match traced.what {
             SpanSubject::Command | SpanSubject::Wait => {}
             SpanSubject::Transaction(group) => {
-                attributes.push(KeyValue::new("quorate.group", group.to_string()))
+                attributes.push(KeyValue::new("quorate.group", group.to_string()));
             }
             SpanSubject::Step(group, spent) => {
                 attributes.push(KeyValue::new("quorate.group", group.to_string()));
