@@ -1,4 +1,5 @@
-//! An application's socket, with the requests that no step has taken yet and the replies that it hasn't read.
+//! An application's socket, with the requests that wait to be sent and the replies that it hasn't read. The proxy sends requests to a node
+//! in numbered batches, the *steps* of `docs/resumable.md`, and each step in *pieces* of bounded size.
 
 use std::future::poll_fn;
 use std::task::{Context, Poll};
@@ -13,7 +14,7 @@ use quorate_host::Duplex;
 
 /// With so many unread replies, the node isn't read. It then applies its own limits, for example to a slow subscriber.
 const UNREAD_BYTES: usize = 256 << 10;
-/// No more replies are held back behind a failure. The refusals go on.
+/// The limit of [`Application::held`]. Beyond it, the application gets the error although later requests have yet to be refused.
 const HELD_BYTES: usize = 1 << 20;
 /// After this time without progress, more than one piece of requests is read.
 const STALL: Duration = Duration::from_millis(50);
@@ -34,8 +35,10 @@ pub(crate) struct Application {
     served_at: Instant,
     /// It sends no more, but may still read.
     pub has_ended: bool,
-    /// Whether the last replies have lent elements. The next step would confirm them, so it waits until the socket has taken all.
+    /// Whether the last replies have popped elements that return to their lists unless the next step confirms their delivery. So that step
+    /// waits until the socket has taken all replies.
     pub has_loans: bool,
+    /// A write to the socket has failed, so replies are dropped.
     is_deaf: bool,
     /// Whether it was kept from sending, so that its silence means nothing.
     is_held_up: bool,

@@ -23,6 +23,7 @@ pub(super) fn config(id: GroupId, options: &GroupOptions) -> Config {
         replication_lag_threshold: u64::MAX / 4,
         install_snapshot_timeout: 60_000,
         enable_pre_vote: Some(true),
+        // Otherwise a former leader would campaign as soon as it starts, regardless of `enable_elect`.
         enable_leader_restore: Some(false),
         // `Group::may_elect` enables elections when the node is ready.
         enable_elect: false,

@@ -1,4 +1,5 @@
-//! How transactions and their answers are encoded between nodes. These bytes are released; `machine/format/mod.rs` has the rules.
+//! How transactions and their answers are encoded between nodes. Released nodes decode these bytes, so they must not change.
+//! The types here mirror the working ones, which are thereby free to change (`machine/format/mod.rs`).
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ struct TxnFormat {
     deadline: Millis,
     parts: Vec<Part>,
     strict: bool,
-    /// Release 0.1.0 lacks this field, so it travels beside the others.
+    /// Not encoded here: `PeerRequest::BeginBatch` carries it beside the transaction.
     #[serde(skip)]
     members: Vec<Member>,
 }
@@ -41,7 +42,7 @@ enum AnswerFormat<'a> {
     Failed(GroupId, Cow<'a, Failed>),
     Aborted(Cow<'a, str>),
     Moved,
-    /// For the other reasons, which shards give since rules 6.
+    /// For the reasons other than `Moved`, which shards give since rules 6.
     Again(#[serde(with = "RetryReasonFormat")] RetryReason),
 }
 

@@ -289,7 +289,7 @@ impl Profile {
         }
     }
 
-    /// The same with so many clients, and with replies that come so close together, that their writes share bundles and joints.
+    /// The same with so many clients, and with replies that come so close together, that their writes share bundles and are joined.
     pub fn draw_unanswered_together(seed: u64, rng: &mut SmallRng) -> Profile {
         Profile {
             shards: 1,

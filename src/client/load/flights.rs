@@ -20,6 +20,7 @@ pub(super) struct Answer {
     pub(super) as_of: u64,
 }
 
+/// A running load. `marker` is the lease that its leader has stored in the key (`docs/cache-loading.md`); an invalidation deletes that.
 pub(super) struct Load {
     pub(super) began: u64,
     pub(super) marker: Option<Bytes>,
@@ -42,7 +43,8 @@ pub(super) struct Flight {
 }
 
 impl Flight {
-    /// Whether a marker that was read from the key proves that nothing had invalidated the load by then.
+    /// Whether a marker that was read from the key proves that nothing had invalidated the load by then. A client that takes over
+    /// a lease extends its marker, so a prefix is enough.
     pub(super) fn has_lease(&self, marker: Option<&Bytes>) -> bool {
         let own = self.load.get().and_then(|load| load.marker.as_ref());
         marker
@@ -54,6 +56,7 @@ impl Flight {
         let Some(load) = self.load.get() else {
             return Instant::now() < self.load_by;
         };
+        // A load that began before this call and has lost its lease may return what was invalidated before this call.
         let is_revoked = load.marker.is_some() && load.began < began && !self.has_lease(marker);
         !is_revoked && Instant::now() < load.overdue_at
     }

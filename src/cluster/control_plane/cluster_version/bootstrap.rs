@@ -1,8 +1,8 @@
 //! Founds the cluster map, and decides with which rules the cluster begins.
 //!
 //! A cluster without a map is new, or its data is from before there were maps. Either way all its nodes have just been started, and none
-//! can go back to an earlier release. So it begins with the newest rules that all nodes know. From then on they rise only by
-//! `quorate upgrade --finalize`.
+//! can go back to an earlier release. So it begins with the newest rules that all nodes know. From then on they rise by
+//! `quorate upgrade --finalize`, or when a node starts and finds them too old (`start/rules.rs`).
 //!
 //! A node that doesn't answer counts as running the same release, since the nodes of a new cluster start one after another. If it runs an
 //! older one after all, it refuses the log and says so.

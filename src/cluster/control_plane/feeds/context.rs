@@ -1,4 +1,4 @@
-//! The components that the mergers of a node share.
+//! The components that a node's mergers share. A merger is the task that joins the changes of all shards into one change feed, in order.
 
 use std::sync::Arc;
 
@@ -15,7 +15,9 @@ pub(crate) struct MergeContext {
     pub settings: Settings,
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
+    /// Finds a moment that is consistent across all shards, as for a backup.
     pub copier: Arc<Copier>,
     pub feeds: Arc<Feeds>,
+    /// Reads the changes that shards have captured.
     pub pages: Arc<Pages>,
 }

@@ -48,7 +48,6 @@ pub(crate) async fn ask(
     wait: Duration,
 ) -> Option<TrackReply> {
     let limit = Instant::now() + wait + TIMEOUT;
-    // Requests about tracking ignore the group.
     let request = PeerRequest::Track(request);
     match router.ask_node(node, &request, limit).await {
         Some(PeerReply::Track(reply)) => Some(reply),

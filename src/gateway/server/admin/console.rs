@@ -25,7 +25,7 @@ use quorate_cluster::{Node, ShardShare, TrafficPoint, map, status};
 
 const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/style.css");
-/// The scripts share their names, and the last one starts the page.
+/// The scripts share one global scope, and the last one starts the page.
 const SCRIPT: &str = concat!(
     include_str!("console/elements.js"),
     include_str!("console/charts.js"),
@@ -38,7 +38,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
 /// The slow commands that the page groups, and the words of each.
 const SLOW_MAX: usize = 128;
 const SLOW_WORDS_MAX: usize = 4;
-/// Always asks for a password, which makes a browser send it with later requests, and then leads to the page.
+/// The admin port's middleware always demands a password here, so that a browser sends it with later requests. Then this leads to the page.
 const LOGIN: &str = "/console/login";
 
 pub(super) fn routes() -> Router<Admin> {
