@@ -113,6 +113,17 @@ def test_constraints_of_a_root_reach_all_below_it(t: Fixture) -> None:
             both.agree(to(made.folder / "shop.crt", host=host), outcome, psql=psql)
 
 
+def test_netscape_types_count_and_distrust_is_not_skipped(t: Fixture) -> None:
+    made = authority(t)
+    ca = made.make("issuing", "root", AUTHORITY)
+    made.openssl("x509 -in @issuing.crt -trustout -addreject serverAuth -out @distrusted.crt")
+    with Comparison(t) as both:
+        for number, (kind, outcome) in enumerate((("client", "servers"), ("critical,server", TLS), ("client,server", TLS))):
+            both.serve(**made.serving(made.make(f"db{number}", ca, SERVER, HOST, f"nsCertType={kind}"), ca))
+            both.agree(to(made.folder / "root.crt"), outcome)
+        both.agree(to(made.joined("root.crt", "distrusted.crt")), "TRUSTED CERTIFICATE")
+
+
 def test_files_with_a_byte_order_mark(t: Fixture) -> None:
     made = authority(t)
     made.make("client", "root", SERVER, subject="postgres")

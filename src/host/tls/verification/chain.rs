@@ -235,6 +235,7 @@ fn is_known(extension: &ParsedExtension<'_>) -> bool {
             | ParsedExtension::SubjectAlternativeName(_)
             | ParsedExtension::NameConstraints(_)
             | ParsedExtension::CRLDistributionPoints(_)
+            | ParsedExtension::NSCertType(_)
             // OpenSSL checks policies only for a program that asks for it. libpq and curl don't.
             | ParsedExtension::CertificatePolicies(_)
             | ParsedExtension::PolicyConstraints(_)
@@ -263,7 +264,10 @@ fn check_use(chain: &[X509Certificate<'_>], depth: usize) -> Result<(), Flaw> {
     }
     let usage = certificate.key_usage()?.map(|usage| usage.value);
     let can_serve = usage
-        .is_none_or(|usage| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement());
+        .is_none_or(|usage| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement())
+        && !certificate.iter_extensions().any(
+            |one| matches!(one.parsed_extension(), ParsedExtension::NSCertType(kind) if !kind.ssl_server()),
+        );
     if certificate
         .extended_key_usage()?
         .is_some_and(|purposes| !purposes.value.server_auth)

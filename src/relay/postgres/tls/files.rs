@@ -42,6 +42,13 @@ fn read(file: &Path) -> Result<Vec<u8>> {
     let bytes = fs::read(file).map_err(|e| unusable(file, e))?;
     let (mut text, mut may_have_mark) = (Vec::new(), true);
     for line in bytes.split_inclusive(|byte| *byte == b'\n') {
+        // Such a section can also distrust a CA, so it must not be skipped.
+        if line.trim_ascii_end().ends_with(b"BEGIN TRUSTED CERTIFICATE-----") {
+            return Err(unusable(
+                file,
+                "it has a TRUSTED CERTIFICATE. List the trusted CAs as plain certificates",
+            ));
+        }
         let unmarked = line.strip_prefix("\u{feff}".as_bytes()).filter(|_| may_have_mark);
         text.extend(unmarked.unwrap_or(line));
         may_have_mark = line.starts_with(b"-----END ");
