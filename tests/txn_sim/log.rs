@@ -26,11 +26,11 @@ pub struct Log {
 }
 
 impl Log {
-    /// `is_old`: the group begins under the rules of the release before.
+    /// `is_old`: the group begins under old rules, as one does whose cluster was never finalized.
     pub fn new(group: GroupId, followed: bool, is_old: bool) -> Log {
         let machine = || {
             if is_old {
-                return Machine::under(group, Rules::KNOWN_TO_ALL);
+                return Machine::under(group, Rules::REDIS_8);
             }
             Machine::new(group)
         };
