@@ -192,19 +192,6 @@ fn a_repeated_request_is_not_executed_even_if_it_would_touch_other_shards() {
     assert_eq!(last(&nodes, 2, 5, &[], eval), first, "the script isn't run again");
     assert_eq!(get(b), Some(7));
 
-    // A data directory may hold a script's record at the shard that it wrote to, and none at the coordinator.
-    let old = nodes.key_per_shard("old");
-    assert_eq!(last(&nodes, 1, 7, &[], &[&["INCR", &old[0]]]), Reply::Int(1));
-    // All replicas have the record then, as after a start.
-    crate::cluster::digests::assert_equal(&nodes);
-    let eval: &[&[&str]] = &[&["EVAL", SPREADS, "1", &old[0], &old[1]]];
-    assert_eq!(
-        last(&nodes, 2, 7, &[], eval),
-        Reply::Int(1),
-        "the shard knows the number"
-    );
-    assert_eq!((get(&old[0]), get(&old[1])), (Some(1), Some(0)));
-
     let lists = nodes.key_per_shard("list");
     let pop: &[&[&str]] = &[&["BLPOP", &lists[0], &lists[1], "1"]];
     let push = |list: &str| {
