@@ -9,6 +9,7 @@ cluster, and one that it makes from the release's archive into another. Needs th
 """
 
 import contextlib
+import json
 import os
 import pathlib
 import subprocess
@@ -21,34 +22,20 @@ from support.nodes import Nodes, with_memcached
 from support.released import FOLDER, RELEASES, unpack, wrong_answers
 from support.wait import wait_until
 
-# Only its cluster follows rules without XDELAY and the newer policies. The oldest data has no cluster map, and so gets the newest rules.
+# Only its cluster was left under rules without XDELAY and the newer policies. The oldest data has no cluster map, and so gets the newest rules.
 WITH_OLD_RULES = "d4924c4"
 WITHOUT_BACKUPS = "aaff6da"
 FIRST_WITH_A_FEED = "9d3a160"
 
 
-def has_new_policies_after_the_upgrade(nodes):
-    """Until an upgrade is final, a node may go back to a release that doesn't know them."""
+def follows_the_rules_of_the_last_release(nodes):
+    """The nodes have finalized the earlier upgrades by themselves, but not the one to this release."""
     client = redis.Redis(port=nodes.ports[0])
-    for setting in ("maxmemory-policy", "allkeys-s3fifo"), ("never-evict", "1"):
-        try:
-            client.config_set(*setting)
-        except redis.ResponseError as error:
-            assert "quorate upgrade --finalize" in str(error), error
-        else:
-            raise AssertionError(f"{setting} was accepted before the upgrade was final")
-    assert client.config_set("maxmemory-policy", "allkeys-lru")
-    client.execute_command("QUORATE", "UPGRADE", "FINALIZE")
-    for port in nodes.ports:
-        assert redis.Redis(port=port).config_set("maxmemory-policy", "allkeys-s3fifo", "never-evict", "1")
-
-
-def refuses_new_commands_alone(nodes):
-    """Until then, a new command gets a plain error, and the others in its pipeline run."""
-    pipeline = redis.Redis(port=nodes.ports[0]).pipeline(transaction=False)
-    pipeline.set("{s}a", 1).execute_command("XDELAY", "s", "AFTER", 1, "a", "b").delete("{s}a")
-    before, refused, after = pipeline.execute(raise_on_error=False)
-    assert (before, after) == (True, 1) and str(refused).startswith("the command needs an upgrade"), (before, refused, after)
+    assert client.execute_command("XDELAY", "delayed-after-the-upgrade", "AFTER", 1, "a", "b")
+    assert client.config_set("maxmemory-policy", "allkeys-s3fifo", "never-evict", "1")
+    before = json.loads(client.execute_command("QUORATE", "UPGRADE"))
+    after = json.loads(client.execute_command("QUORATE", "UPGRADE", "FINALIZE"))
+    assert after["rules"] == before["rules"] + 1, (before, after)
 
 
 def feed_goes_on(nodes):
@@ -82,8 +69,7 @@ def open_directories(release, folder):
         nodes.wait_ready()
         wrong += wrong_answers(nodes, release)
         if release == WITH_OLD_RULES:
-            refuses_new_commands_alone(nodes)
-            has_new_policies_after_the_upgrade(nodes)
+            follows_the_rules_of_the_last_release(nodes)
         if RELEASES.index(release) >= RELEASES.index(FIRST_WITH_A_FEED):
             feed_goes_on(nodes)
         return wrong
