@@ -84,6 +84,11 @@ fn fill(client: &mut Client) {
     ]);
     let replies = client.pipeline(&requests).expect("the node is up");
     assert!(!replies.iter().any(|reply| matches!(reply, Reply::Error(_))));
+    // Writes to several shards are answered before each shard has applied their commit. DBSIZE waits for that, and a count of keys doesn't.
+    for select in ["SELECT 0", "SELECT 3"] {
+        say(client, select);
+        say(client, "DBSIZE");
+    }
 }
 
 /// Each shard has one replica, so every node lacks some.
