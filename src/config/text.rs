@@ -1,34 +1,14 @@
 //! Reads the text of a config file however it was saved, and finds keys in it for error messages.
 
-/// The text of a file in UTF-8 or UTF-16, with or without a byte-order mark. Windows PowerShell saves UTF-16.
+/// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, as Windows PowerShell saves it.
 ///
 /// # Errors
-/// The number of the first line that isn't text.
+/// The number of the first line that isn't text. A NUL, which TOML forbids, is the usual sign of UTF-16 without a mark.
 pub(super) fn decode(bytes: &[u8]) -> Result<String, usize> {
-    match bytes {
-        [0xff, 0xfe, text @ ..] => utf16(text, u16::from_le_bytes),
-        [0xfe, 0xff, text @ ..] => utf16(text, u16::from_be_bytes),
-        // Without a mark: the first character is ASCII, since TOML has nothing else outside of strings and comments.
-        [1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => {
-            let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
-            let valid = str::from_utf8(text).map_err(|e| line_at(&text[..e.valid_up_to()]))?;
-            Ok(valid.into())
-        }
-    }
-}
-
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, usize> {
-    let (pairs, rest) = bytes.as_chunks();
-    let mut text = String::new();
-    for decoded in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        text.push(decoded.map_err(|_| line_at(text.as_bytes()))?);
-    }
-    if rest.is_empty() {
-        Ok(text)
-    } else {
-        Err(line_at(text.as_bytes()))
+    let (text, _, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    match text.find(|c| c == '\0' || (is_malformed && c == char::REPLACEMENT_CHARACTER)) {
+        Some(at) => Err(line_at(&text.as_bytes()[..at])),
+        None => Ok(text.into_owned()),
     }
 }
 
@@ -107,8 +87,6 @@ mod tests {
             marked(b"\xef\xbb\xbf", text.as_bytes()),
             marked(b"\xff\xfe", &little),
             marked(b"\xfe\xff", &big),
-            little,
-            big,
         ] {
             assert_eq!(decode(&saved).as_deref(), Ok(text), "{saved:?}");
         }
@@ -118,7 +96,8 @@ mod tests {
     #[test]
     fn the_first_line_that_is_no_text_is_named() {
         assert_eq!(decode(b"a = 1\n# Z\xfcrich\n"), Err(2));
-        assert_eq!(decode(b"a\0\n\0b\0\x00\xd8"), Err(2), "half a character");
+        assert_eq!(decode(b"\xff\xfea\0\n\0\x00\xd8"), Err(2), "half a character");
+        assert_eq!(decode(b"a\0\n\0"), Err(1), "UTF-16 without a mark");
         assert_eq!(decode(b"\xff\xfea\0b"), Err(1), "half a unit");
     }
 
