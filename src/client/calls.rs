@@ -174,11 +174,6 @@ fn status_of(client: &Client, id: RequestId) -> BoxFuture<'_, Result<String>> {
     Box::pin(client.transaction_status(id))
 }
 
-/// Whether a reply says that its node reaches no majority. Another node may.
-pub(super) fn is_cut_off(reply: &Value) -> bool {
-    matches!(reply, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
-}
-
 fn broken(why: &str) -> Error {
     Error::Unavailable(format!("the connection broke: {why}"))
 }

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
 use super::calls::backoff::Backoff;
-use super::calls::{is_cut_off, may_retry};
+use super::calls::may_retry;
 use super::connection::Connection;
 use super::reply::error_of;
 use super::transaction::span;
@@ -43,7 +43,7 @@ impl Run {
             client.fail_over(&connection);
             return None;
         };
-        if is_cut_off(&reply) {
+        if reply.is_cut_off() {
             client.fail_over(&connection);
         } else {
             self.connection = Some(connection);

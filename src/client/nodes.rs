@@ -19,12 +19,11 @@ use tokio::runtime;
 use tokio::time::{Instant, timeout_at};
 
 use self::near::Near;
-use super::calls::is_cut_off;
 use super::connection::{CONNECTING, Connection, Reach};
 use super::link::{Answer, Awaited, Link, Lost};
 use super::numbers::Stamp;
 use super::request::Kind;
-use super::{FromReply, Request};
+use super::{FromReply, Request, Value};
 use crate::error::Error;
 use quorate_base::slot::SLOTS;
 
@@ -208,7 +207,7 @@ impl Nodes {
                 if answer.is_err() {
                     self.look_often();
                 }
-                if answer.as_ref().map_or(true, is_cut_off) {
+                if answer.as_ref().map_or(true, Value::is_cut_off) {
                     match reader {
                         Some(reader) => self.avoid(reader),
                         None if answer.is_ok() => self.leave_home(),

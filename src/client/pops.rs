@@ -8,7 +8,7 @@ use futures_core::Stream;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::calls::{is_cut_off, may_retry};
+use super::calls::may_retry;
 use super::connection::Connection;
 use super::each::each;
 use super::{Client, FromReply, PAUSE, Request, ToArgs, Value};
@@ -95,7 +95,7 @@ impl BlockingConnection {
         match timeout_at(due.max(Instant::now() + PAUSE), talking).await {
             Ok(Ok(reply)) => {
                 self.due = None;
-                if is_cut_off(&reply) {
+                if reply.is_cut_off() {
                     self.client.fail_over(connection);
                     self.connection = None;
                 }

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::Instrument;
 
 use super::calls::backoff::Backoff;
-use super::calls::{is_cut_off, may_retry};
+use super::calls::may_retry;
 use super::conditions::{Condition, exec_if};
 use super::connection::Connection;
 use super::numbers::Numbered;
@@ -59,7 +59,7 @@ impl Transaction {
         let time = self.client.inner.options.timeout;
         match timeout(time, self.connection.ask(requests)).await {
             Ok(Ok(reply)) => {
-                if is_cut_off(&reply) {
+                if reply.is_cut_off() {
                     self.client.fail_over(&self.connection);
                 }
                 Value::from_reply(reply)

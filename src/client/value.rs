@@ -47,6 +47,11 @@ impl Value {
         }
     }
 
+    /// Whether a reply says that its node reaches no majority. Another node may.
+    pub(super) fn is_cut_off(&self) -> bool {
+        matches!(self, Value::Error(text) if text.starts_with(b"CLUSTERDOWN"))
+    }
+
     /// The bytes of a string.
     pub(super) fn text(&self) -> Option<&Bytes> {
         match self {

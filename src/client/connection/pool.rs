@@ -7,7 +7,6 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::Connection;
-use crate::calls::is_cut_off;
 use crate::error::Result;
 use crate::{Client, Value};
 
@@ -67,7 +66,7 @@ impl Client {
 
     /// As [`Client::give_back`], unless the last reply says that another node would do better.
     pub(crate) fn give_back_after(&self, connection: Connection, reply: &Value) {
-        if is_cut_off(reply) {
+        if reply.is_cut_off() {
             self.fail_over(&connection);
         } else {
             self.give_back(connection);

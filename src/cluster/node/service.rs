@@ -15,10 +15,10 @@ use crate::control_plane::membership::admission::{admit, readmit};
 use crate::control_plane::monitors::standby;
 use crate::data_plane::commit::drivers::DriverCall;
 use crate::data_plane::commit::recovery;
-use crate::rpc::incoming::{Service, reply_of};
+use crate::rpc::incoming::reply_of;
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::{About, Release, ShardLoad, sizes_in};
-use crate::rpc::router::Router;
+use crate::rpc::router::{Router, Service};
 use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
@@ -75,10 +75,13 @@ impl Service for NodeState {
                 done(PeerReply::Set)
             }
             PeerRequest::Absences(node, all) => {
-                router.hear_of_absences(node, all);
+                router.absence_table().hear(node, all);
                 done(PeerReply::Set)
             }
-            PeerRequest::Entry(request) => Box::pin(router.answer_about_entry(id, request)),
+            PeerRequest::Entry(request) => Box::pin(async move {
+                let reply = router.absence_table().call(id, request).await;
+                reply.map_or(PeerReply::Failed(Failure::Busy), PeerReply::Entry)
+            }),
             PeerRequest::NewUsers(users) => Box::pin(async move {
                 let version = users.version();
                 self.users.learn(users);

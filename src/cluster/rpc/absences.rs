@@ -9,18 +9,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
-use super::messages::{Failure, PeerReply};
-use super::router::Router;
 use quorate_base::bounds::ENTRY_CALLS_MAX;
-use quorate_base::{Error, GroupId, NodeId};
+use quorate_base::{GroupId, NodeId};
 use quorate_raft::halting::{Contents, EntryId, HaltReason, Standing, Step};
 
 /// For how long a peer's list counts.
 const LASTS: Duration = Duration::from_secs(3);
-/// A request to a halted group takes this long to fail, so that callers that try again at once don't spin.
-const FAILS_AFTER: Duration = Duration::from_millis(100);
 
 /// A replica that is out of service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -98,94 +94,35 @@ pub(crate) struct Absences {
     pub calls: OnceLock<mpsc::Sender<EntryCall>>,
 }
 
-impl Router {
-    pub(crate) fn hear_of_absences(&self, node: NodeId, all: Vec<Absence>) {
-        self.inner
-            .absences
-            .told
-            .lock()
-            .insert(node, (Instant::now(), all));
+impl Absences {
+    /// Replaces the list of a node.
+    pub(crate) fn hear(&self, node: NodeId, all: Vec<Absence>) {
+        self.told.lock().insert(node, (Instant::now(), all));
     }
 
-    /// Those of all nodes that this one hears from.
-    pub(crate) fn absences(&self) -> Vec<Absence> {
-        let told = self.inner.absences.told.lock();
+    /// The absences of node `me`, and of all nodes that it hears from.
+    pub(super) fn current(&self, me: NodeId) -> Vec<Absence> {
+        let told = self.told.lock();
         let recent = told
             .iter()
-            .filter(|(node, (at, _))| **node == self.me() || at.elapsed() < LASTS);
+            .filter(|(node, (at, _))| **node == me || at.elapsed() < LASTS);
         recent.flat_map(|(_, (_, all))| all.iter().cloned()).collect()
     }
 
-    pub(crate) fn is_absent(&self, node: NodeId, group: GroupId) -> bool {
-        self.absences()
-            .iter()
-            .any(|one| (one.node, one.group) == (node, group))
-    }
-
-    /// One of the group's halted replicas, if the others are too few for a quorum.
-    pub(crate) fn blocker(&self, group: GroupId) -> Option<Absence> {
-        let (mut halted, map) = (self.absences(), self.map().get());
-        let voters = map.groups.get(&group)?;
-        halted.retain(|one| one.group == group && one.halt.is_some() && voters.contains(&one.node));
-        let blocks = halted.len() * 2 >= voters.len();
-        halted.into_iter().next().filter(|_| blocks)
-    }
-
-    /// Fails if one of these shards has no quorum until an operator acts.
-    pub(crate) fn check_not_halted<'a>(
-        &self,
-        mut shards: impl Iterator<Item = &'a u16>,
-    ) -> Result<(), Error> {
-        if self.absences().is_empty() {
-            return Ok(());
-        }
-        let halted = shards.find_map(|&shard| self.blocker(GroupId::Shard(shard)));
-        halted.map_or(Ok(()), |halted| {
-            Err(Error::Unavailable(format!("{halted}. See `quorate halted`")))
-        })
-    }
-
-    /// Why a request gets no further try, after one has failed with `last`.
-    pub(super) async fn gives_up(&self, group: GroupId, deadline: Instant, last: &str) -> Option<String> {
-        if let Some(halted) = self.blocker(group) {
-            sleep_until(deadline.min(Instant::now() + FAILS_AFTER)).await;
-            return Some(format!("{halted}. See `quorate halted`"));
-        }
-        if Instant::now() < deadline {
-            return None;
-        }
-        Some(match self.absences().iter().find(|one| one.group == group) {
-            Some(absence) => format!("{group}: {last}; {absence}"),
-            None => format!("{group}: {last}"),
-        })
-    }
-
-    pub(crate) fn receive_entry_calls(&self) -> mpsc::Receiver<EntryCall> {
-        self.inner.absences.receive_calls()
-    }
-
-    pub(crate) async fn answer_about_entry(&self, group: GroupId, request: EntryRequest) -> PeerReply {
-        self.inner.absences.call(group, request).await
-    }
-}
-
-impl Absences {
-    fn receive_calls(&self) -> mpsc::Receiver<EntryCall> {
+    pub(crate) fn receive_calls(&self) -> mpsc::Receiver<EntryCall> {
         let (calls, received) = mpsc::channel(ENTRY_CALLS_MAX.get());
         // Can't fail: this is called once.
         let _ = self.calls.set(calls);
         received
     }
 
-    async fn call(&self, group: GroupId, request: EntryRequest) -> PeerReply {
+    /// Passes a request to the task that answers. `None` if that is busy or doesn't run.
+    pub(crate) async fn call(&self, group: GroupId, request: EntryRequest) -> Option<EntryReply> {
         let (answer, reply) = oneshot::channel();
-        let calls = self.calls.get();
-        let busy = PeerReply::Failed(Failure::Busy);
-        ENTRY_CALLS_MAX.note_if(calls.is_some_and(|calls| calls.capacity() == 0));
-        if calls.is_none_or(|calls| calls.try_send((group, request, answer)).is_err()) {
-            return busy;
-        }
-        reply.await.map_or(busy, PeerReply::Entry)
+        let calls = self.calls.get()?;
+        ENTRY_CALLS_MAX.note_if(calls.capacity() == 0);
+        calls.try_send((group, request, answer)).ok()?;
+        reply.await.ok()
     }
 }
 
@@ -205,7 +142,7 @@ mod tests {
                 .now_or_never()
         };
         assert!((0..ENTRY_CALLS_MAX.get()).all(|_| call().is_none()));
-        assert!(matches!(call(), Some(PeerReply::Failed(Failure::Busy))));
+        assert!(matches!(call(), Some(None)));
         ENTRY_CALLS_MAX.assert_reached();
         assert!(waiting.try_recv().is_ok() && call().is_none());
     }

@@ -1,11 +1,10 @@
 //! Answers requests to the groups with a replica here. They come from other nodes and from this node's own router.
-//! Proposals and reads, which make up the load, are answered here; the node's [`Service`] answers the others.
+//! Proposals and reads, which make up the load, are answered here; the node's [`Service`](super::router::Service) answers the others.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::failpoints::Step;
@@ -20,17 +19,6 @@ use quorate_host::elsewhere;
 use quorate_machine::{Body, Command, Rank, Request, Response, Touches, in_commit_order};
 use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps, WeakGroup};
 use quorate_txn::Forwarded;
-
-/// Answers the requests that are neither proposals nor reads.
-pub trait Service: Send + Sync {
-    /// Begins to answer at once, and returns the rest as a future. A later request can rely on that order.
-    fn answer<'a>(
-        &'a self,
-        router: &'a Router,
-        group: GroupId,
-        request: PeerRequest,
-    ) -> BoxFuture<'a, PeerReply>;
-}
 
 impl Router {
     /// Answers a request to group `id`. Most requests are for the leader; other replicas answer

@@ -9,6 +9,7 @@ pub mod caller;
 pub(crate) mod disks;
 pub(crate) mod errors;
 pub(crate) mod failpoints;
+mod halted_groups;
 pub(crate) mod incoming;
 pub(crate) mod known_map;
 pub(crate) mod known_users;

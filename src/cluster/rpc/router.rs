@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
+use futures::future::BoxFuture;
 use smallvec::SmallVec;
 
 use super::absences::Absences;
-use super::incoming::Service;
 use super::known_map::KnownMap;
-use super::messages::PeerRequest;
+use super::messages::{PeerReply, PeerRequest};
 use super::nearest::nearest;
 use super::search::Search;
 use super::stalls::Stalls;
@@ -19,6 +19,17 @@ use quorate_base::{GroupId, NodeId};
 use quorate_host::Stripes;
 use quorate_machine::Read;
 use quorate_raft::{Group, Groups, Links, SlowSteps};
+
+/// Answers the requests that are neither proposals nor reads.
+pub trait Service: Send + Sync {
+    /// Begins to answer at once, and returns the rest as a future. A later request can rely on that order.
+    fn answer<'a>(
+        &'a self,
+        router: &'a Router,
+        group: GroupId,
+        request: PeerRequest,
+    ) -> BoxFuture<'a, PeerReply>;
+}
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -34,7 +45,7 @@ pub(super) struct Inner {
     /// The node that has answered last, by the group's number.
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
-    pub(super) absences: Absences,
+    absences: Absences,
     pub(super) bypasses_replicas: AtomicBool,
     stalls: Stalls,
     abandoned: Count,
@@ -91,6 +102,10 @@ impl Router {
     #[must_use]
     pub fn writers(&self) -> &Writers {
         &self.inner.writers
+    }
+
+    pub(crate) fn absence_table(&self) -> &Absences {
+        &self.inner.absences
     }
 
     pub(crate) fn stalls(&self) -> &Stalls {

@@ -27,7 +27,7 @@ pub(super) fn start(replicas: &Replicas) {
     let Some(gates) = replicas.gates.clone() else {
         return;
     };
-    let calls = replicas.router.receive_entry_calls();
+    let calls = replicas.router.absence_table().receive_calls();
     quorate_host::spawn(save_progress(Arc::clone(&gates)));
     let halting = Halting {
         replicas: replicas.clone(),
