@@ -310,7 +310,7 @@ impl<'a> Draw<'a> {
             match self.rng.random_range(0..10) {
                 0 => {
                     let mut queued: Vec<Request> = (0..3).map(|_| self.request(RUN)).collect();
-                    // See the differences in `acl.rs`.
+                    // See the differences in `mod.rs`.
                     queued.retain(|request| !request[0].starts_with("SORT"));
                     all.push(words("MULTI"));
                     all.extend(queued);
@@ -318,14 +318,16 @@ impl<'a> Draw<'a> {
                 }
                 1..3 => all.push(self.request(ALONE)),
                 3..5 => {
-                    let call = if self.rng.random() {
-                        "pcall"
-                    } else {
+                    let (only_asks, inner): (bool, _) = (self.rng.random(), self.request(RUN));
+                    // See the differences in `mod.rs`.
+                    let call = if only_asks && !inner[0].starts_with("SORT") {
                         "acl_check_cmd"
+                    } else {
+                        "pcall"
                     };
                     let script = format!("return redis.{call}(unpack(ARGV))");
                     let mut request = vec!["EVAL".to_owned(), script, "0".to_owned()];
-                    request.extend(self.request(RUN));
+                    request.extend(inner);
                     all.push(request);
                 }
                 _ => all.push(self.request(RUN)),

@@ -12,6 +12,7 @@
 //! | `%R~* %W~*` is shown as `%RW~*`, and not as `~*` | an ACL file with `~*` and other keys can't be loaded |
 //! | `%R` and `%~key` are errors in Quorate | Redis 7.0 takes them, but can't describe a user with `%~key`: it panics |
 //! | in `MULTI`, `SORT` with a forbidden `BY` or `GET` is refused at once | in Redis it fails at `EXEC`, and the others take effect |
+//! | `redis.acl_check_cmd` denies such a `SORT` | Redis allows it, and then refuses the call |
 
 #![allow(clippy::disallowed_methods)] // Clocks: this is no simulation.
 

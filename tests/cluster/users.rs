@@ -331,11 +331,17 @@ fn no_request_leads_around_the_rules() {
             );
         }
     }
-    let mut may = |key: &str| {
-        let script = ["EVAL", "return redis.acl_check_cmd('get', ARGV[1])", "0", key];
-        zoe.call(&script).expect("the node is up")
-    };
-    assert_eq!((may("my"), may("other")), (Reply::Int(1), Reply::Nil));
+    for (request, may) in [
+        ("GET my", Reply::Int(1)),
+        ("GET other", Reply::Nil),
+        ("SORT my", Reply::Int(1)),
+        // Redis allows this one here, and then refuses the call.
+        ("SORT my GET o*", Reply::Nil),
+    ] {
+        let mut script = vec!["EVAL", "return redis.acl_check_cmd(unpack(ARGV))", "0"];
+        script.extend(request.split(' '));
+        assert_eq!(zoe.call(&script).expect("the node is up"), may, "{request}");
+    }
     assert_eq!(call(&mut admin, "GET other").text().as_deref(), Some("hidden"));
     assert_eq!(call(&mut admin, "DBSIZE"), Reply::Int(1));
 }
