@@ -1,5 +1,5 @@
-//! The one loop of a request. [`Job::after`] is its table: it says what follows each outcome of an attempt. The loop acts on that, and a
-//! [`Driver`] does the sending and waiting, in a node (`cluster/data_plane/executor/`) as in the simulation (`tests/txn_sim`).
+//! The retry loop that every request goes through. [`Job::after`] says what follows each outcome of an attempt. The loop acts on that, and
+//! a [`Driver`] does the sending and waiting, in a node (`cluster/data_plane/executor/`) as in the simulation (`tests/txn_sim`).
 //!
 //! ```text
 //!        ┌──────────────┬──────────────────────────────┬──────────────────────────────┐
@@ -11,7 +11,9 @@
 //!                            └─ Answer
 //! ```
 //!
-//! An attempt repeats nothing itself. Only the router below it sends the same bytes again while it looks for a group's leader.
+//! A new attempt follows only one that is known to have had no effect, so no request runs twice. Within an attempt, only the router
+//! resends, with the same *number* (idempotency key). To *settle* a number is to get its recorded outcome, or else to log an abort under
+//! it, so that no copy of the request can commit later.
 
 use std::future::ready;
 
@@ -28,19 +30,19 @@ pub trait Driver {
     /// Waits until the job can be planned again. Returns false if there is no time left.
     fn pause(&mut self, reason: RetryReason) -> impl Future<Output = bool>;
 
-    /// Whether a linearizable read finds that one of the job's conditions fails. Without that read, the next attempt finds out.
+    /// Whether a linearizable read finds that one of the job's conditions fails. `false` is always safe: the commit checks them again.
     fn has_lost(&mut self) -> impl Future<Output = bool> {
         ready(false)
     }
 
-    /// Logs an abort under the job's number, unless a copy is committed. Then it returns the recorded outcome. `error` is that of this
-    /// copy. Drivers of reads have no numbers.
+    /// Returns the recorded outcome if a copy of the job has committed. Otherwise logs an abort under its number, so that none ever will.
+    /// `error` is why this copy failed. Reads have no number, so their drivers keep the default.
     fn settle(&mut self, _error: Option<&Error>) -> impl Future<Output = Result<Option<Outcome>>> {
         ready(Ok(None))
     }
 }
 
-/// Takes a job to its end.
+/// Attempts a job until it has an outcome or a final error.
 ///
 /// # Errors
 /// After a definite error, nothing was executed.
@@ -49,6 +51,7 @@ pub async fn serve(driver: &mut impl Driver) -> Result<Outcome> {
     loop {
         next = match next {
             Next::Answer(result) => return result,
+            // A forwarded job that has timed out or must run alone. The error is definite, so its gateway can safely run it again.
             Next::Again if driver.job().has_to_return() => {
                 return Err(Error::Retry("the job has to run at its gateway".into()));
             }
@@ -57,7 +60,9 @@ pub async fn serve(driver: &mut impl Driver) -> Result<Outcome> {
             Next::Retry(reason) => return Err(Error::Again(reason)),
             Next::CheckConditions if driver.has_lost().await => driver.job().ended(Ok(Outcome::Conflict)),
             Next::CheckConditions => Next::Again,
+            // This copy had no effect, but the client may have sent another one, whose commit must not be reported as a failure.
             Next::Settle(result) => return driver.settle(result.as_ref().err()).await?.map_or(result, Ok),
+            // The node that the job was forwarded to hasn't answered, and may still commit it. Only a logged abort makes a rerun safe.
             Next::LookUp => match driver.settle(None).await? {
                 Some(recorded) => return Ok(recorded),
                 None => Next::Again,

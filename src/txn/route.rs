@@ -32,12 +32,12 @@ pub enum Route {
     Compute { is_alone: bool },
 }
 
-/// What the gateway knows beside the request. It decides only how fast a request is, never its result.
+/// The gateway's view of the cluster. It may be stale: it affects only how fast a request is, never its result.
 pub trait Situation {
     /// Whether the shards of these keys have leaders. A request that waits for one would hold up those that run with it.
     fn are_led(&self, keys: &[&Bytes]) -> bool;
 
-    /// Whether transactions take turns on one of the request's keys, and its other values are cheap to read.
+    /// Whether transactions queue for one of the request's keys because of conflicts, and its other values are cheap to read.
     fn is_contended(&self, request: &Execution) -> bool;
 
     /// The request's commands by shard, by the newest map. `None` if they can't be split.
@@ -46,7 +46,7 @@ pub trait Situation {
     fn shard_of(&self, command: &Command) -> Option<u16>;
 }
 
-/// `plan` is `None` if the commands can't be split by shard.
+/// Chooses the route of a request. `plan` is `None` if the commands can't be split by shard, as for a script.
 #[must_use]
 pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situation) -> Route {
     let Some(plan) = plan else {
@@ -56,14 +56,15 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     };
     let shards = plan.work.len();
     if shards == 0 || request.only_reads() {
-        // A page of keys needn't be of one moment.
+        // `SCAN` promises no snapshot, so its page needs no second round of validation.
         let is_page = matches!(&request.commands[..], [one] if matches!(one.plain(), Command::Scan(_)));
         return match shards {
             _ if shards < 2 || is_page => Route::Read,
             _ => Route::Snapshot,
         };
     }
-    // This must not depend on the situation: a copy that comes through another node would be executed once more.
+    // Whether the coordinator records the outcome, not the shard. This must depend on the request alone: otherwise a retry through another
+    // node could look for the record in the wrong group, and run a second time.
     let by_number = request.is_recorded_by_number() || request.id.is_some() && request.spans_slots();
     if shards == 1 && !by_number {
         return Route::Write;
@@ -71,7 +72,8 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     if !may_share(request, Batch::Planned, situation) {
         return Route::Commit;
     }
-    // The record of a number has the same form for all copies of a request, so a numbered one stays as it is.
+    // A numbered request is never rerouted by contention: planned and computed jobs record their replies in different forms, and all copies
+    // of a request have to agree on the form.
     if request.id.is_none() && request.conditions.is_empty() && situation.is_contended(request) {
         // It joins the scripts on these keys, which it would overtake again and again. In separate batches, scripts and `EXEC`s
         // on the same eight keys have about half the throughput.
@@ -80,7 +82,8 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     Route::Merge
 }
 
-/// The route of independent commands whose keys may have moved. Their caller divides those anew that are left.
+/// The route of independent commands whose keys may have moved. Only the leading ones on one shard are sent, which keeps their order. The
+/// caller gets the others back, and splits them again.
 pub(crate) fn first_on_one_shard(request: &Execution, situation: &impl Situation) -> Route {
     let shards = || {
         request
@@ -120,7 +123,7 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         ..
     } = request;
     let allows = |command: &Command| match batch {
-        // It is computed whether it shares or not.
+        // The job runs at the gateway whether it shares or not, so `Sharing::AtShard` is no reason to keep it out of the batch.
         Batch::Computed => command.sharing() >= Sharing::AtShard,
         Batch::Planned => command.sharing() >= Sharing::Unnumbered,
         // Reads of all keys have batches of their own.
@@ -133,7 +136,7 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         return false;
     }
     if batch == Batch::LockingReads {
-        // One with conditions may be the check of a batch that has its keys already.
+        // A read with conditions may be validating a batch that holds the same keys in the scheduler, and would queue behind it.
         return id.is_none() && conditions.is_empty();
     }
     let watched: Option<SmallVec<&Bytes, 16>> = conditions.iter().map(Condition::key).collect();
@@ -143,10 +146,11 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
             keys.extend(more);
         }
     }
+    // A condition that can never hold would fail the whole batch, and a shard without a leader would stall it.
     !request.never_holds() && situation.are_led(&keys)
 }
 
-/// The coordinator that a client's number names, among the first `count` ones.
+/// The coordinator for a client's number, among the first `count`. It depends on nothing else, so all copies of a request meet there.
 #[must_use]
 pub fn coordinator_among(id: RequestId, count: u16) -> GroupId {
     let (count, seq) = (u128::from(count.max(1)), u128::from(id.seq));

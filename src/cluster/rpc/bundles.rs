@@ -5,8 +5,9 @@
 //!                                   └─ one message ─▶ the leader's replica ─▶ answers, as many as have ended together ─┘
 //! ```
 //!
-//! A bundle is only a first try. Its requests stay apart in the group's queue and log, each with its own number, so one that is held or
-//! waits for a lock delays no other. One that fails or is slow goes on by itself ([`Router::go_on`]).
+//! A *bundle* is the requests for one shard that have reached this node together, and a *seat* is where one of them awaits its answer. A
+//! bundle is only a first try. Its requests stay apart in the group's queue and log, each with its own number, so one that is held or waits
+//! for a lock delays no other. One that fails or is slow is retried by itself ([`Router::go_on`]).
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -29,14 +30,14 @@ use quorate_base::{GroupId, NodeId, RequestId};
 use quorate_machine::Seen;
 use quorate_raft::{AnswerParts, Answers, Applied, Group, GroupError, Responder, SlowSteps};
 
-/// Takes the replies of a replica on this node.
+/// Where the local replica's replies go: to the [`Seats`] of this node's clients, or to an [`Outbox`] for another node.
 trait Destination: Send + Sync + 'static {
     fn take(&self, at: usize, reply: BundledReply);
 
     fn is_closed(&self, at: usize) -> bool;
 }
 
-/// The requests of a bundle while a replica here has them.
+/// The reply callback for the requests of a bundle that were handed to the local replica.
 struct Handed<D> {
     group: GroupId,
     at: Instant,
@@ -100,7 +101,7 @@ struct Outbox {
 struct Collected {
     replies: Vec<(u32, BundledReply)>,
     bytes: usize,
-    /// The requests that have not ended.
+    /// How many requests have no reply yet.
     open: usize,
     is_flush_due: bool,
 }
@@ -122,7 +123,7 @@ impl Destination for Outbox {
         let (at, bytes) = (u32::try_from(at).unwrap_or(u32::MAX), reply.weight());
         let mut state = self.state.lock();
         state.open -= 1;
-        // Several large ones might exceed the limit of a message.
+        // A large reply is sent by itself, since several together might exceed the size limit of a message.
         let alone = if state.bytes + bytes > LARGE_BYTES {
             Some(reply)
         } else {
@@ -139,7 +140,7 @@ impl Destination for Outbox {
         if is_last {
             self.flush();
         } else if needs_task && let Some(outbox) = self.me.upgrade() {
-            // It runs after the task that answers the others of the same entry. The rest may have to wait for long.
+            // Don't wait for the last reply, which may be behind a lock. The task runs after the other replies of this log entry are in.
             quorate_host::spawn_unless_ending(async move { outbox.flush() });
         }
     }
@@ -177,9 +178,11 @@ impl Router {
         }
         let forwarding = pin!(async {
             self.forward(leader, group, away, &seats).await;
+            // Requests at the local replica may still be waiting, so only `emptied` ends the `select`.
             std::future::pending::<()>().await;
         });
         let mut ended = select(seats.emptied(), forwarding);
+        // One timer for all. It wakes the requests whose client has given up or whose deadline is near, and after `TRY` all others.
         let mut look = sent_at + UNWATCHED;
         while if_quick(&mut ended, || look).await.is_none() {
             look = Instant::now() + UNWATCHED;
@@ -196,7 +199,7 @@ impl Router {
         seats: &Seats,
     ) {
         let Some(mut parts) = self.call_with(node, group, requests) else {
-            // Each of them finds out why.
+            // Nothing was sent. Each request is retried by itself, and gets its own error if the cause persists.
             return positions.into_iter().for_each(|at| seats.send_back(at));
         };
         let why = loop {
@@ -220,11 +223,13 @@ impl Router {
                             .for_each(|(&at, reply)| seats.take(at, reply));
                     }
                 }
-                // The cause may be a single request, such as one that the node can't decode.
+                // The node has refused the whole bundle, and run none of it. One request may be the cause, such as one that the node can't
+                // decode, so each is retried by itself.
                 Ok(_) => return positions.into_iter().for_each(|at| seats.send_back(at)),
                 Err(e) => break e.to_string(),
             }
         };
+        // The message may have arrived, so the requests that still have no answer are in doubt. The others ignore this.
         for at in positions {
             seats.answer(at, Err((Failure::Unknown(why.clone()), true)));
         }

@@ -48,7 +48,7 @@ pub enum RouteError {
 }
 
 impl RouteError {
-    /// The error after a leader's lasting refusal. `is_open`: an earlier try may have been executed.
+    /// The error after a refusal that no retry would change. `is_open`: an earlier try may have been executed, which this doesn't undo.
     fn refused(is_open: bool, error: &GroupError) -> RouteError {
         if is_open {
             RouteError::Unknown(error.to_string())
@@ -103,11 +103,12 @@ impl Router {
         ask: &'a PeerRequest,
         deadline: Instant,
     ) -> BoxFuture<'a, Result<(PeerReply, bool), RouteError>> {
-        // Otherwise each caller's future would have room for this one, and be copied with it, even for a read under a lease.
+        // Boxed, or this large future would be inlined in each caller's and copied with it, even for a read under a lease.
         Box::pin(self.keep_asking(callers, group, ask, deadline, None))
     }
 
-    /// As [`Router::ask_for`], for a request whose first try was in a bundle.
+    /// As [`Router::ask_for`], for a request whose first try was in a bundle (`bundles.rs`). If that try was sent, its answer goes through
+    /// the retry loop like any other, so that a failure which leaves it in doubt is not forgotten.
     ///
     /// # Errors
     /// [`RouteError`].
@@ -123,7 +124,7 @@ impl Router {
         let first: Option<BoxFuture<'_, _>> = match arrival {
             Arrival::Returned => None,
             Arrival::Answered(answer) => Some(Box::pin(std::future::ready(answer))),
-            // If it is returned so late, it is sent again after a pause.
+            // Still in flight, so keep waiting. If the bundle returns it unexecuted after all, `Busy` makes the loop send it again.
             Arrival::Slow => Some(Box::pin(
                 seat.late_answer()
                     .map(|answer| answer.unwrap_or(Err((Failure::Busy, false)))),
@@ -138,8 +139,8 @@ impl Router {
         ))
     }
 
-    /// The retry loop. `begun` is a try that was already sent, with its node and time. Its answer counts even if the callers have given up
-    /// since.
+    /// The retry loop. A write is not sent again once a caller has given up, since it could overtake that client's later writes. `begun` is
+    /// a try that was already sent, with its node and time. It may have been executed, so it is looked at even then.
     async fn keep_asking(
         &self,
         callers: &Callers,
@@ -206,12 +207,13 @@ impl Router {
                 }
             };
         }
-        // The writes of several callers are tried again one by one, and counted then.
+        // A request of several callers is split and tried again, so each abandoned write is counted then.
         self.abandoned().add(callers.only().is_some().into());
         Err(RouteError::after(open, ABANDONED.into()))
     }
 
-    /// A group that is about to follow the cluster's rules is only busy. Even after the deadline, that must not look like a lasting refusal.
+    /// Just after a start or an upgrade, a group may refuse a request only because it has yet to adopt the cluster's feature version. That
+    /// passes, so it counts as `Busy`, not as a permanent refusal.
     async fn error_of(&self, failure: Failure, ask: &PeerRequest, limit: Instant) -> GroupError {
         match GroupError::from(failure) {
             GroupError::NotFinal if self.follows_soon(ask, limit).await => GroupError::Busy,
@@ -239,7 +241,8 @@ impl Router {
     ) -> Option<NodeId> {
         let limit = deadline.min(Instant::now() + *pause);
         *pause = (*pause * 2).min(PAUSE_MAX);
-        // With all replicas there, the cause is probably a transfer of leadership, which healthy clusters have too.
+        // An outage abandons the writes of clients that have hung up. With all replicas reachable, this is probably only a leadership
+        // transfer, which healthy clusters have too, and must not drop such writes.
         if !self
             .inner
             .map
@@ -292,7 +295,7 @@ impl Router {
         join_all(asked).await.into_iter().flatten().collect()
     }
 
-    /// Sends a request once.
+    /// Sends a request once. The flag of a failure is false if the request can't have reached a leader, so that it is not in doubt.
     pub(crate) async fn try_node(&self, node: NodeId, group: GroupId, ask: &PeerRequest) -> TryResult {
         if node == self.inner.me {
             if let PeerRequest::Read(read) = ask

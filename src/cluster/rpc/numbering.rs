@@ -1,12 +1,12 @@
-//! Numbers the writes that a gateway forwards, so that they can be retried, and tells each group which numbers
-//! are finished.
+//! Gives each write of a gateway a *number*, an idempotency key under which its group records the reply, so that a retry runs only once. A
+//! number is *open* while its reply may still be needed. Each request carries a *watermark*, the oldest open number of its session.
 //!
 //! A gateway has a separate session with each group. So an id names the one group that can execute the request, and only that group has to
 //! be asked for the outcome.
 //!
-//! A group keeps the replies to all numbers from the oldest open one on. A request with an unknown outcome
-//! stays open for long, so the gateway starts a new session when its oldest open number is
-//! [`SESSION_NUMBERS_MAX`] behind. Open numbers of the old session stay valid.
+//! A group keeps the replies from the watermark on, and refuses lower numbers as late duplicates. A request with an unknown outcome stays
+//! open for long, and would make these replies pile up. So the gateway starts a new session when its watermark is [`SESSION_NUMBERS_MAX`]
+//! behind. Open numbers of the old session stay valid.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -31,14 +31,14 @@ pub(crate) struct Numbering {
 #[derive(Debug)]
 struct Session {
     id: SessionId,
-    /// For each number from the oldest open one on.
+    /// Whether each number from `oldest` on is still open.
     is_open: VecDeque<bool>,
-    /// The first of these numbers.
+    /// The watermark.
     oldest: u64,
 }
 
-/// A number in use. After it is dropped, with all that were assigned together with it, a later request tells the group that it is
-/// finished, and the group may forget its reply.
+/// An open number, with the watermark `below` to send with it. Keep it for as long as the request may be resent or looked up: once it is
+/// dropped, with all that were assigned together with it, the watermark moves on and the group may forget the reply.
 #[derive(Debug)]
 pub(crate) struct Numbered {
     pub id: RequestId,
@@ -94,7 +94,7 @@ impl Numbering {
     pub(crate) fn begin_several(&self, group: GroupId, count: usize) -> Numbered {
         let mut sessions = self.sessions.of(group.number());
         let new = || Session {
-            // Random, so that it differs from the sessions of this node's earlier processes.
+            // Random, since numbers restart at 1 with the process: in an old session, a new write would be taken for a duplicate.
             id: gateway_session(self.node, group, random_u64() as u32),
             is_open: VecDeque::new(),
             oldest: 1,
@@ -122,7 +122,7 @@ impl Numbering {
         }
     }
 
-    /// Whether a later request will get this number.
+    /// Whether this number of a current session has yet to be assigned.
     #[must_use]
     pub(crate) fn is_ahead(&self, id: RequestId) -> bool {
         gateway_of(id.session).is_some_and(|(_, group)| {

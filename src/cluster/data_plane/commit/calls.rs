@@ -44,6 +44,7 @@ impl Driver {
         let now = self.now();
         let Some(leading) = &mut self.leading else { return };
         let (id, is_new) = (txn.id, !leading.coordinator.is_active(txn.id));
+        // A retry must not run the transaction again. It gets the recorded outcome, or waits with the first copy if that is still active.
         if is_new {
             match recorded {
                 Some(Decision::Commit { participants, .. }) => {
@@ -81,7 +82,7 @@ impl Driver {
         let now = self.now();
         let Some(leading) = &mut self.leading else { return };
         let effects = leading.coordinator.reserve(ms.min(RESERVED_MS_MAX), now);
-        // Whoever has asked before needn't wait for a reservation that is replaced.
+        // The new reservation replaces the earlier one, so its caller has nothing left to wait for.
         if let Some(earlier) = leading.reserving.replace(answer) {
             send(earlier, PeerReply::Reserved);
         }
@@ -101,6 +102,7 @@ impl Driver {
     /// logged before the answer, so that the answer is final.
     fn query(&self, attempt: AttemptId, deadline: Millis, answer: oneshot::Sender<PeerReply>) {
         let Some(leading) = &self.leading else { return };
+        // Committed, but its messages are still being delivered. If the participant unlocked now, later messages could overtake them.
         if leading.unpublished.is_under_way(attempt) {
             return send(answer, PeerReply::Decision(None));
         }
@@ -123,6 +125,7 @@ impl Driver {
                 quorate_host::spawn(async move {
                     let told = match group.propose(request).await {
                         Ok(Response::Decision(decision)) => PeerReply::Decision(Some(decision)),
+                        // The log refuses to abort a staged attempt, since it may be committed. Its participants are asked first.
                         Ok(Response::Staged(staged)) => {
                             let _ = reports.send((term, Report::Undecided(staged))).await;
                             PeerReply::Decision(None)

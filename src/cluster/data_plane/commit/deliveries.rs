@@ -62,7 +62,7 @@ impl Delivery {
         let reply = self.router.ask_for(&caller.into(), shard, &ask, deadline).await;
         let report = match reply.ok().and_then(|(reply, _)| reply.into_vote()) {
             Some((vote, messages)) => Report::Vote(attempt, shard, vote, messages),
-            // It may have prepared the attempt, or may still do so.
+            // Silence is not a vote against: the participant may have prepared, which may have committed the attempt.
             None => Report::Unreachable(attempt),
         };
         self.report(report).await;
@@ -173,7 +173,7 @@ impl Driver {
         let (router, reports, term) = (self.router.clone(), self.reports.clone(), self.term());
         quorate_host::spawn(async move {
             let ask = PeerRequest::Propose(Request::anonymous(Body::Inquire { attempt, deadline }));
-            // Only this participant knows the answer, so this never gives up.
+            // A staged attempt may be undecidable without this vote, and a timeout proves nothing, so this never gives up.
             loop {
                 let reply = router.ask(shard, &ask, Instant::now() + DELIVERY).await;
                 match reply.map(PeerReply::into_vote) {

@@ -78,7 +78,7 @@ pub(super) struct Leading {
     retiring: Vec<TxnId>,
     retired: Instant,
     pub(super) unpublished: Unpublished,
-    /// Waits until the reservation has begun.
+    /// The caller of `DriverCall::Reserve`, who is answered once the earlier transactions have ended.
     pub(super) reserving: Option<oneshot::Sender<PeerReply>>,
 }
 
@@ -110,7 +110,7 @@ impl Leading {
         }
     }
 
-    /// Abandons the transactions of gateways that can't tell any more whether their clients wait.
+    /// Abandons the transactions of unreachable gateways, which could no longer report that a client has given up.
     fn abandon_orphans(&mut self, router: &Router) {
         if !self.waiters.is_empty() {
             let missing = router.missing();
@@ -146,7 +146,7 @@ impl Driver {
             loop {
                 tokio::select! {
                     biased;
-                    // First, because under load there is always a report or a call.
+                    // First, or it would starve: under load there is always a report or a call.
                     () = &mut tick => {
                         driver.follow_leadership().await;
                         driver = driver.step(Driver::tick).await;
@@ -187,13 +187,13 @@ impl Driver {
             .take_if(|leading| leads != Some(leading.coordinator.term()))
         {
             tracing::info!(group = %self.group.id(), "no longer coordinating");
-            // Gateways turn to the next leader, also in order to withdraw a transaction.
+            // Stop resending prepares. Gateways now withdraw transactions at the next leader, which couldn't stop those from here.
             ended.abandon_if(|_| true);
         }
         if let Some(term) = leads
             && self.leading.is_none()
         {
-            // After this, all entries of earlier terms that can ever be committed are applied.
+            // Recovery must see every attempt and commit of earlier terms. After this, all such entries that can ever commit are applied.
             let confirmed = tokio::time::timeout(CONFIRM, self.group.confirmed_index()).await;
             if !matches!(confirmed, Ok(Ok(_))) || self.group.leader().1 != term {
                 return;
@@ -278,6 +278,7 @@ impl Driver {
         let now = self.now();
         let Some(leading) = &mut self.leading else { return };
         let coordinator = &mut leading.coordinator;
+        // A late result from an earlier term of this node. That state is gone, and recovery takes over from the log.
         if coordinator.term() != term {
             return;
         }
@@ -323,8 +324,8 @@ impl Driver {
         self.perform(effects);
     }
 
-    /// If the effects commit a transaction with messages, all of them wait until these are delivered. So the prepare of the next
-    /// transaction on the same keys stays behind the commit.
+    /// Performs the effects. If they commit a transaction with pub/sub messages, they wait until these are delivered (`unpublished.rs`).
+    /// All of them wait, or the prepare of the next transaction on the same keys would overtake the commit that unlocks them.
     pub(super) fn perform(&mut self, mut effects: Vec<Effect>) {
         if let Some(leading) = &mut self.leading
             && let Some(answer) = leading.reserving.take_if(|_| !leading.coordinator.is_reserving())

@@ -73,6 +73,7 @@ impl Drivers {
             return Box::pin(ready(PeerReply::Failed(Failure::NotLeader(group.leader().0))));
         };
         let (answer, rx) = oneshot::channel();
+        // A call that was never queued had no effect. One that is dropped later may have begun, so its outcome is unknown.
         if driver.try_send(call(answer)).is_err() {
             TXNS_ACTIVE_MAX.note_if(!driver.is_closed());
             return Box::pin(ready(PeerReply::Failed(Failure::Busy)));

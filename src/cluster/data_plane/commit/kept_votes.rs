@@ -58,7 +58,7 @@ fn by_coordinator(shard: &Shard) -> BTreeMap<GroupId, Vec<AttemptId>> {
 async fn forget(router: &Router, group: Group, coordinator: GroupId, attempts: Vec<AttemptId>) {
     let request = PeerRequest::Read(Read::Staged(attempts.clone()));
     let reply = router.ask(coordinator, &request, Instant::now() + TIMEOUT).await;
-    // Without an answer the votes are kept, and the next round asks again.
+    // Without an answer, keep the votes: a new leader that found none would abort a committed attempt. The next round asks again.
     let Ok(PeerReply::Seen(Seen::Staged(staged))) = reply else {
         return;
     };

@@ -1,4 +1,4 @@
-//! Remembers which groups have recorded the requests of a session that this node may have to end, so that only those are told.
+//! Remembers which groups have got requests of a resumable connection's session, so that only those are told when the session ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

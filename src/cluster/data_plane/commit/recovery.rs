@@ -94,7 +94,7 @@ async fn finish(router: &Router, group: &Group, prepared: Prepared, timeout: Dur
     } = prepared;
     let ask = PeerRequest::Query { attempt, deadline };
     let reply = router.ask(coordinator, &ask, Instant::now() + timeout).await;
-    // The transaction is still running, or the coordinator can't be reached. The next round asks again.
+    // No decision yet. The shard must keep its locks, since the attempt may be committed. The next round asks again.
     let Ok(PeerReply::Decision(Some(decision))) = reply else {
         return;
     };

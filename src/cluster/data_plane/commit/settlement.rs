@@ -1,4 +1,4 @@
-//! The coordinator's part in settling a transaction by its id (`cluster/data_plane/numbered/outcome.rs`).
+//! The coordinator's part in making an unknown outcome final, given the transaction's id (`cluster/data_plane/numbered/outcome.rs`).
 
 use std::time::Duration;
 
@@ -46,7 +46,8 @@ impl Driver {
         send(answer, PeerReply::Listing(listing.unwrap_or_default()));
     }
 
-    /// Handles [`PeerRequest::Settle`].
+    /// Answers with the transaction's outcome, and logs an abort if it is neither decided nor staged. Without `now`, a transaction that is
+    /// still running is left alone, so that asking for its status doesn't abort it.
     pub(crate) fn settle(&mut self, txn: TxnId, now: bool, answer: oneshot::Sender<PeerReply>) {
         if now && let Some(leading) = &mut self.leading {
             leading.abandon(txn);
@@ -69,6 +70,7 @@ impl Driver {
                     }
                     PeerReply::Decision(Some(decision))
                 }
+                // It may be committed already, so only its participants' votes can decide it.
                 Ok(Response::Staged(staged)) => {
                     let decided = if now {
                         let _ = reports.send((term, Report::Undecided(staged.clone()))).await;

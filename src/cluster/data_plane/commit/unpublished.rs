@@ -1,5 +1,5 @@
-//! The messages that came with the votes of undecided attempts. The coordinator publishes them when it commits, and tells the participants
-//! only afterwards: while their keys are locked, no later transaction on any of them can publish anything (promise P15).
+//! The pub/sub messages that came with the votes of undecided attempts. The coordinator publishes them when it commits, and only then tells
+//! the participants: while their keys are locked, no later transaction on any of them can publish anything (promise P15).
 //!
 //! The commit's record waits for them as well. Until it is logged, a next leader asks the participants, and so gets the messages again.
 

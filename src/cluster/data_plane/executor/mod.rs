@@ -62,7 +62,7 @@ pub(crate) struct Executor {
     pub forwarder: Arc<Forwarder>,
 }
 
-/// What a shard has made of independent commands.
+/// The result of [`Executor::execute_each`].
 #[derive(Default)]
 pub struct Answered {
     /// The replies to the first commands. The others were not executed, because these replies are large or their keys have moved.
@@ -77,7 +77,7 @@ impl Executor {
     /// Runs commands atomically. Several shards are read as a snapshot, or written by two-phase commit.
     ///
     /// # Errors
-    /// After every error except `Unknown`, nothing was executed.
+    /// After every error except `Unknown` and `Stopped`, nothing was executed.
     pub(crate) fn execute<'a>(
         &'a self,
         context: &'a Context,
@@ -95,7 +95,7 @@ impl Executor {
                 Job::new(request, number),
                 TimeLimit::new(&self.planner, context),
             );
-            // Only its own gateway can register the keys that a tracking client's scripts find.
+            // Never forward a tracking client's script: only this node can register the keys that it reads, or invalidations would be lost.
             serving.job.stays = context.tracking.is_some();
             let result = serve(&mut serving).await;
             if serving.job.request.exec && result == Ok(Outcome::Conflict) {
@@ -128,6 +128,7 @@ impl Executor {
             Outcome::Conflict | Outcome::Failed(..) => Vec::new(),
         };
         let mut commands = std::mem::take(&mut serving.job.request.commands);
+        // `left` has the commands that were split off after a slot move. They haven't run, and go back to the caller in order.
         commands.append(&mut serving.left);
         Ok(Answered {
             replies,
@@ -136,7 +137,7 @@ impl Executor {
         })
     }
 
-    /// Runs a job of another gateway.
+    /// Runs a job that another gateway has forwarded, because this node batches the jobs on its contended keys (`batches/forward.rs`).
     async fn execute_guest(&self, mut one: Box<Scheduled>, limit: TimeLimit<'_>) -> Result<Outcome> {
         let mut serving = Serving::new(self, std::mem::take(&mut one.job), limit);
         serving.scheduled = Some(one);

@@ -1,5 +1,5 @@
-//! Joins the requests for one shard that one poll of the sockets has brought. They pay once for their numbers, their route, their timer and
-//! their message (`rpc/bundles.rs`).
+//! Collects the requests for one shard that one poll of the sockets has brought into a *bundle*. They share the cost of assigning numbers
+//! (idempotency keys), of finding the leader, of a timer and of a message (`rpc/bundles.rs`).
 //!
 //! The first request for a shard opens a bundle, and spawns the task that sends it. The runtime runs that task behind the sessions that are
 //! ready now, so their requests join. Nothing else is waited for: a lone request leaves in the same pass of the event loop.
@@ -46,7 +46,7 @@ pub(crate) struct Bundles {
 
 #[derive(Default)]
 struct Lane {
-    /// There is one task for each of these. Only the last one takes requests.
+    /// The bundles that have yet to leave, each with a task that will send it. Only the last one takes requests.
     open: VecDeque<Bundle>,
     /// The sizes of the last bundle and the last joined write that have left, as hints for allocations.
     usual: usize,
@@ -80,8 +80,8 @@ impl Bundles {
         }
     }
 
-    /// Sends a request that has so many `bytes`. The deadline within a write counts from the time at which the bundle leaves. If it has no
-    /// number, it gets the one that is the returned steps behind the first of its [`Departure`].
+    /// Adds a request of this size to the shard's open bundle. The deadline within a write is relative, and counts from when the bundle
+    /// leaves. Returns where to await the answer, and for a write without a number its offset from the first number of the [`Departure`].
     pub(super) fn add(
         self: &Arc<Self>,
         shard: u16,
@@ -151,7 +151,7 @@ impl Bundles {
 
     async fn send_next(self: Arc<Self>, shard: u16) {
         if self.is_pool {
-            // A pool runs a new task before the sessions that are ready.
+            // A multi-threaded runtime runs a new task before the sessions that are ready, which would leave no time for them to join.
             tokio::task::yield_now().await;
         }
         let Some(mut bundle) = self.take(shard) else {

@@ -36,8 +36,8 @@ pub(crate) struct Independent {
     reader: Arc<Reader>,
     writer: Arc<Writer>,
     bundles: Arc<Bundles>,
-    /// For each shard: the epoch of the cluster map, and the [settled](Shard::settled) version that the shard has told then. A version of
-    /// another epoch may be that of a group which is gone.
+    /// For each shard: the [settled](Shard::settled) version that it has last reported, with the epoch of the cluster map at that time. A
+    /// version of another epoch may be that of a group which is gone.
     told: Stripes<BTreeMap<u16, (u64, u64)>>,
     no_terms: Terms,
 }
@@ -63,7 +63,8 @@ impl Independent {
         }
     }
 
-    /// A version up to which all writes to the shard have been committed by now.
+    /// A version up to which all writes to the shard have been committed by now. Too low a value is safe: it only makes reads count as
+    /// changed, so that they are repeated.
     #[must_use]
     pub(crate) fn settled(&self, shard: u16) -> u64 {
         let epoch = self.router.map().get().epoch;
@@ -87,7 +88,7 @@ impl Independent {
         may_join: bool,
         limit: &mut TimeLimit<'_>,
     ) -> Result<Option<Vec<Reply>>> {
-        // Only the leader knows how much memory keys take that its clients have deleted.
+        // Refuses early, without a log entry. Only on the leader: a follower may lag behind deletions that have already freed memory.
         let leads = || {
             self.router
                 .group(GroupId::Shard(shard))
@@ -128,11 +129,11 @@ impl Independent {
             asked.context.callers.are_abandoned() && !mutant::is(Mutant::JoinedWriteAbandonedByOne);
         let result = match written {
             Ok(ShardOutcome::Replies(replies)) => Ok(replies),
-            // It may have run, so a write that was sent again under another number might run twice.
+            // It may have run. Sending its writes again one by one, under new numbers, could run them twice.
             Err(error) if !error.is_definite() && !mutant::is(Mutant::UnknownJoinedWriteSplit) => Err(error),
-            // Each write would meet the same outage. But if one client has given up, that has ended the wait for all.
+            // Each write would meet the same outage. But if one client gave up and so ended the retries, the others must not fail for it.
             Err(error @ Error::Unavailable(_)) if !is_abandoned => Err(error),
-            // The cause may be a single write, such as one that needs memory, whose key has moved, or whose client has gone.
+            // Nothing has run, so each is retried by itself. One write may be the cause: it needs memory, its key moved, its client left.
             Ok(_) | Err(_) => {
                 self.bundles.pause_joining(shard);
                 Ok(Vec::new())

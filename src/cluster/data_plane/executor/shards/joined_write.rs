@@ -46,7 +46,7 @@ struct Completion {
     wakers: Vec<Waker>,
     /// Set at the end. Without replies, the joined write has had no effect.
     result: Option<Result<Vec<Reply>>>,
-    /// What was sent for it.
+    /// The requests that were sent for it, which each client adds to its own [`SentLog`].
     sent: Arc<[Sent]>,
 }
 
@@ -57,7 +57,8 @@ pub(super) struct Share {
 }
 
 impl JoinedWrite {
-    /// Whether these independent commands may be part of one.
+    /// Whether these independent commands may be part of one. Not if they need a number or a longer timeout of their own, nor if their
+    /// client has given up, which would withdraw the writes of all.
     pub(super) fn accepts(commands: &[Command], asked: &WriteOptions<'_>) -> bool {
         let is_small = asked.more.is_zero();
         is_small
@@ -66,7 +67,7 @@ impl JoinedWrite {
             && commands.iter().all(Command::may_be_joined)
     }
 
-    /// An empty one with room for about `commands`, which takes its times from its `first` write.
+    /// An empty one with capacity for `commands`. It has the deadline of its `first` write.
     pub(super) fn new(commands: usize, first: &WriteOptions<'_>) -> JoinedWrite {
         JoinedWrite {
             commands: Vec::with_capacity(commands),

@@ -1,4 +1,4 @@
-//! Requests whose commands run at their shards.
+//! Sends requests whose commands run at their shards, in contrast to scripts and other jobs that run at the gateway (`computed/`).
 
 pub(crate) mod bundles;
 pub(crate) mod independent;

@@ -1,11 +1,13 @@
-//! The number of a write, by which a group recognizes its copies.
+//! The number (idempotency key) of a write, by which a group recognizes its retries.
 
 use crate::rpc::caller::Callers;
 use crate::rpc::numbering::Numbered;
 use quorate_base::{Mutant, RequestId, mutant};
 
 pub(crate) enum Number {
+    /// Assigned by this gateway, so no other node sends a copy.
     Ours(Numbered),
+    /// Chosen by the client, with its watermark. The client may send copies through any node.
     Clients(RequestId, u64),
 }
 

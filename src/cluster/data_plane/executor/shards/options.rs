@@ -18,7 +18,7 @@ pub(crate) struct WriteOptions<'a> {
     pub context: &'a Context,
     /// The tracking clients among the jobs of a batch, if there are any.
     pub authors: Option<&'a Authors>,
-    /// The client's number.
+    /// The client's number (idempotency key), and the watermark below which its numbers are finished.
     pub id: Option<(RequestId, u64)>,
     pub mode: Mode,
     /// Time that the commands need in addition to the usual timeout.
@@ -48,7 +48,7 @@ impl<'a> WriteOptions<'a> {
     }
 
     pub(crate) fn of(request: &Execution, limit: &mut TimeLimit<'a>) -> WriteOptions<'a> {
-        // By this mode, the leader knows the client that it has woken.
+        // A leader recognizes a woken client's blocking command only in `Mode::Each`, and would otherwise hold it back like any write.
         let mode = if request.id.is_some() && request.is_blocking() && !request.spans_slots() {
             Mode::Each
         } else if request.is_all_or_nothing() {
@@ -62,7 +62,7 @@ impl<'a> WriteOptions<'a> {
         }
     }
 
-    /// Whether the request's number has to be known before it is sent.
+    /// Whether the number can't be left to a bundle: the client has chosen it, or tracking needs it first ([`WriteOptions::note_number`]).
     pub(super) fn needs_number_first(&self) -> bool {
         self.id.is_some() || self.authors.is_some() || self.context.tracking.is_some()
     }

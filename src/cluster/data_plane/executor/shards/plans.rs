@@ -1,4 +1,4 @@
-//! Attempts the plan of a job by itself, and merges what its shards reply.
+//! Makes one attempt at a job's plan (its commands, split by shard) outside of any batch, and merges what the shards reply.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use quorate_txn::{
 /// Most bytes of replies from one shard to a pipeline that runs as a transaction.
 const PIPELINE_VOTE_BYTES: u64 = 128 << 10;
 
-/// A read of several shards is tried again without locks only within this time.
+/// A read of several shards is retried without locks only within this time. A slower one has mostly waited for writers, and would again.
 const SNAPSHOT_TIME: Duration = Duration::from_millis(2);
 
 pub(crate) struct Plans {
@@ -44,7 +44,7 @@ impl Plans {
         let context = asked.context;
         let mut plan = job.plan.take().unwrap_or_default();
         let shards = plan.work.len();
-        // No single read of several shards replies a time.
+        // All shards have to count TTLs from the same time. A lone command needs none: no read of several shards replies with a time.
         if route == Route::Snapshot
             && job.request.commands.len() > 1
             && let Some(shared) = self.time.shared_time(plan.work.keys().copied()).await
@@ -84,7 +84,8 @@ impl Plans {
     ) -> Result<Ran> {
         let request = &job.request;
         let mut commit = Commit::of(request, plan);
-        // The leader holds back a write without conditions instead.
+        // A transaction offers to be refused if it would take the element that has woken a blocked client (promise P19). An unconditional
+        // write to one shard needn't, since its leader can hold it back.
         let is_transaction = route != Route::Write || commit.work.values().any(|work| !work.terms.is_empty());
         if is_transaction && request.yields_after(job.conflicts) {
             self.planner.offer_to_yield(&mut commit.work, BTreeMap::new());
@@ -92,6 +93,7 @@ impl Plans {
         if !request.only_reads() {
             Work::check_size(commit.work.values())?;
             let can_run_apart = request.is_pipeline || request.is_step && request.commands.len() > 1;
+            // A transaction logs its replies. If they are large, commands that needn't be atomic are better refused and run one by one.
             if can_run_apart && is_transaction {
                 Planner::limit_replies(&mut commit.work, PIPELINE_VOTE_BYTES);
             }
@@ -102,7 +104,7 @@ impl Plans {
         }
     }
 
-    /// Merges what so many shards have replied to a plan.
+    /// Turns the result of a plan on this many `shards` into the request's outcome.
     async fn outcome_of(
         &self,
         context: &Context,
@@ -124,6 +126,7 @@ impl Plans {
             }
             Ran::Replies(replies) => {
                 let replies = match request.id {
+                    // These may be the recorded replies of an earlier copy, whose plan was another one.
                     Some(_) => self.records.recorded_replies(request, plan, &replies).await,
                     None => plan.merge(&replies),
                 };
@@ -190,6 +193,7 @@ impl Driver for InnerRead<'_> {
 
     async fn attempt(&mut self) -> Next {
         let route = match self.job.classify(&*self.plans.situation) {
+            // Not through the scheduler, where it could queue behind the batch that waits for it.
             Route::Merge => Route::Commit,
             // Conditions on whole shards have no plan once the number of shards has changed.
             Route::Compute { .. } => return Next::Answer(Err(Error::Again(RetryReason::Moved))),

@@ -164,12 +164,12 @@ impl Reader {
         }
     }
 
-    /// Whether reads have to tell the keys that they don't find.
+    /// Whether reads have to report missing keys, for `keymiss` events.
     pub(crate) fn reports_misses(&self) -> bool {
         self.settings.notify_keyspace_events().tells(Events::MISS)
     }
 
-    /// `None`: the data has changed meanwhile.
+    /// Reads several shards as of one moment, in the two rounds described above. `None`: a key has changed between them.
     pub(crate) async fn read_snapshot(
         &self,
         context: &Context,
@@ -184,6 +184,7 @@ impl Reader {
             return Ok(Some(Ran::Conflict));
         };
         let check = |(shard, mut conditions): (u16, Vec<Condition>)| {
+            // Without this condition, a check of a whole shard gets `Moved` if that shard has ever given slots away.
             conditions.extend(plan.work.get(&shard).and_then(Work::given));
             let (commands, terms) = (Vec::new(), conditions.into());
             (shard, Work { commands, terms })

@@ -1,4 +1,4 @@
-//! Finds the recorded replies of a numbered job, for a retry or for a job whose home didn't answer.
+//! Finds the replies that are recorded under a job's number (idempotency key): for a retry, or for a forwarded job that got no answer.
 //!
 //! Correctness doesn't depend on looking before a run, since another gateway may be running a copy and have no record of it yet. The
 //! coordinator refuses a commit under a number that has an outcome.
@@ -79,7 +79,7 @@ impl Records {
             .or_else(elsewhere)
     }
 
-    /// The record that was stored with this key: the reply `of` the shard that had it, which may have given it away since.
+    /// The record that was stored with this key. Its slot may have moved since, so `of` is asked for the reply of each known owner.
     fn record_with(&self, key: &Bytes, of: impl Fn(u16) -> Option<Reply>) -> Option<Reply> {
         let past = self.router.map().past();
         let slot = usize::from(slot_of(key));
@@ -102,7 +102,7 @@ impl Records {
         if let Some(merged) = Plan::merge_by_layout(replies) {
             return one_per_command(merged, request);
         }
-        // Every plan of such commands has a layout, so that copy was computed.
+        // A plan of such commands always records its layout (`txn/layout.rs`). There is none, so the copy that committed was computed.
         if plan.has_layout
             && !Plan::survives_moves(&request.commands)
             && let Some(Reply::Array(computed)) = self.computed_record(replies, request)
@@ -124,6 +124,7 @@ impl Records {
             maps.filter_map(plan_by).find(|other| other.fits(replies))
         };
         let (mut found, limit) = (fitting(), Instant::now() + self.planner.request_timeout());
+        // The copy that committed may have been planned by a map that this node hasn't seen yet.
         if found.is_none() {
             Box::pin(self.router.look_for_map(limit)).await;
             found = fitting();
@@ -187,7 +188,7 @@ fn one_per_command(mut replies: Vec<Reply>, request: &Execution) -> Vec<Reply> {
     replies
 }
 
-/// Other replies of a transaction are rarely arrays.
+/// A heuristic: a computed job records its replies as one array, and the other replies of its commit are rarely arrays.
 fn is_record(reply: &Reply) -> bool {
     matches!(reply, Reply::Array(_))
 }

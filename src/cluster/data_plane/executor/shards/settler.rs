@@ -1,4 +1,5 @@
-//! Settles requests that got no answer: looks up what was recorded, or has the group refuse them from now on.
+//! Makes the outcome of an unanswered request final, by logging a *withdrawal* under its number. The log orders that against all copies of
+//! the request: either one came first, and its recorded outcome is returned, or the group refuses them all from now on.
 
 use std::time::Duration;
 
@@ -42,19 +43,21 @@ impl Settler {
     ) -> Option<std::result::Result<PeerReply, RouteError>> {
         let request = withdrawal(number);
         match self.router.ask(group, &request, deadline).await {
-            // That the withdrawal was not recorded says nothing about the request.
+            // The withdrawal was not recorded, so the request may still run.
             Ok(PeerReply::Response(Response::Refused(Refusal::Full))) => {
                 Some(Err(RouteError::Unknown(RouteError::Busy.to_string())))
             }
+            // The refusal that a withdrawal records under the number. Every later copy gets it too.
             Ok(PeerReply::Response(Response::Refused(Refusal::Deadline))) => None,
+            // Even a definite error is only about the withdrawal, and leaves the request in doubt.
             reply => Some(reply.map_err(|e| RouteError::Unknown(e.to_string()))),
         }
     }
 
     /// Finds the outcome of a transaction that got no answer: the recorded one, or an abort that is logged now.
     ///
-    /// A withdrawal asks for that, and not a decision to abort. The log answers such a decision with an abort also if the number is
-    /// finished, although an earlier copy may have been committed, and its record dropped since.
+    /// It proposes a withdrawal, not a decision to abort. For a number below the watermark, the log would confirm such a decision, although
+    /// an earlier copy may have committed and its record been dropped since.
     pub(crate) async fn resolve(
         &self,
         callers: &Callers,
@@ -63,11 +66,12 @@ impl Settler {
         deadline: Instant,
         why: String,
     ) -> Result<Answer> {
+        // The client has hung up to retry through another node. An abort would be final for its number, and fail that retry.
         if number.is_left_open(callers) {
             return Err(Error::Unknown { id: number.id(), why });
         }
         if number.is_withdrawn(callers) {
-            // The coordinator would go on sending prepares until the deadline. Whatever it answers, its log has the outcome.
+            // Stops the coordinator's prepares, which could overtake the client's next writes. The outcome comes from the log, below.
             let stop = PeerRequest::Settle {
                 txn: number.id(),
                 now: true,
@@ -86,7 +90,7 @@ impl Settler {
                 Ok(PeerReply::Response(Response::Refused(Refusal::Finished))) => {
                     return Err(refused(Refusal::Finished, number.id()));
                 }
-                // Its leader will soon record the outcome, or else the next leader will find it out.
+                // A staged attempt or batch may already be committed, so it can't be withdrawn. This leader or the next will decide it.
                 Ok(PeerReply::Response(Response::Staged(_) | Response::Refused(Refusal::Claimed)))
                     if Instant::now() + STAGED_PAUSE < deadline =>
                 {

@@ -1,4 +1,4 @@
-//! Reads the versions of keys, as conditions for a later request. They needn't be of one moment.
+//! Reads the versions of keys, as conditions for a later request. They needn't be a snapshot, since its commit checks them all together.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use quorate_base::{Result, RetryReason};
 use quorate_machine::{Command, Condition, RequestOption};
 use quorate_txn::{Driver, Execution, Job, Next, Outcome, Tried, serve};
 
-/// `is_watch`: leaders remember the keys that are absent.
+/// Returns conditions that hold while these keys are unchanged. With `is_watch`, leaders remember the keys that are absent.
 ///
 /// # Errors
 /// No leader in time.

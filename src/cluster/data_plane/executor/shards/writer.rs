@@ -1,4 +1,5 @@
-//! Numbers writes and sends them: to the leader of their only shard, or to a coordinator.
+//! Gives writes their numbers (idempotency keys) and sends them: to the leader of their only shard, or to a coordinator for two-phase
+//! commit. A try that may have been executed is never reported as failed: it is settled (`settler.rs`), or ends with [`Error::Unknown`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -141,6 +142,7 @@ impl Writer {
             .needs_number_first()
             .then(|| Box::new(self.number_for(asked, group)));
         let bytes = commands.iter().map(Command::weight).sum::<usize>() + terms.weight();
+        // A bundle would send the write even if its client has given up. The retry loop of `write_alone` checks that first.
         if bytes > REQUEST_BYTES_MAX || asked.context.callers.are_abandoned() {
             self.router.writers().note_sent(group, commands.len());
             let number = first.map_or_else(|| self.number_for(asked, group), |first| *first);
@@ -167,6 +169,7 @@ impl Writer {
                 return Ok(ShardOutcome::Replies(replies));
             }
             arrival => {
+                // The try in the bundle may have been executed, so retries must keep its number, or the write could run twice.
                 let ours = || numbers.map(|numbers| Number::Ours(numbers.after(steps)));
                 let number = first.map(|first| *first).or_else(ours).ok_or_else(busy)?;
                 Box::pin(self.write_alone(group, number, (commands, terms), asked, Some((seat, arrival))))
@@ -175,7 +178,7 @@ impl Writer {
         going_on.await
     }
 
-    /// Its deadline counts from this replicated `time`.
+    /// The log request for these commands. Its deadline counts from the replicated `time`; for a bundle that is 0, and is added later.
     fn run_request(
         &self,
         number: Option<&Number>,
@@ -196,7 +199,7 @@ impl Writer {
         }
     }
 
-    /// Takes a write to its end by itself. `begun` is its try in a bundle.
+    /// Sends and retries a write outside of a bundle, until it has an outcome. `begun` is its first try, if that was in a bundle.
     async fn write_alone(
         &self,
         group: GroupId,
@@ -206,7 +209,7 @@ impl Writer {
         begun: Option<(Seat, Arrival)>,
     ) -> Result<ShardOutcome> {
         let callers = &asked.context.callers;
-        // All copies have the same deadline, by which a shard knows those that are older than its records.
+        // All copies must have the same deadline: by it, a shard refuses a stray copy whose record it may have forgotten.
         let departure = begun.as_ref().and_then(|(seat, _)| seat.departure());
         let time = departure.map_or_else(|| self.time.now(), |departure| departure.time);
         let ask = PeerRequest::Propose(Request {
@@ -223,6 +226,7 @@ impl Writer {
                 let withdrawn = Box::pin(self.settler.withdraw(group, &number, asked.deadline)).await;
                 withdrawn.ok_or_else(|| Error::disk_full(&why))?
             }
+            // The client has given up. A copy that is in flight or waits for a lock must not take effect after its next writes.
             Err(RouteError::Unknown(_)) if number.is_withdrawn(callers) => {
                 let withdrawn = Box::pin(self.settler.withdraw(group, &number, asked.deadline)).await;
                 withdrawn.ok_or_else(|| Error::Aborted(ABANDONED.into()))?
@@ -242,6 +246,7 @@ impl Writer {
                 Ok(ShardOutcome::Again(reason))
             }
             Ok(PeerReply::Response(Response::Refused(refusal))) => Err(refused(refusal, number.id())),
+            // An unexpected answer doesn't prove that nothing was executed.
             Ok(other) => Err(self.unknown(callers, group, number, unexpected(&other).to_string())),
             Err(RouteError::NoRoom(why)) => Err(Error::disk_full(&why)),
             Err(RouteError::NotDone(why)) => Err(Error::Unavailable(why)),
@@ -256,6 +261,7 @@ impl Writer {
             return Error::Unavailable(why);
         }
         let id = number.id();
+        // A client that has hung up to retry its own number elsewhere must not find that number withdrawn.
         if !number.is_left_open(callers) {
             self.settler.settle(group, number);
         }
@@ -367,7 +373,7 @@ impl Writer {
         let replied = self.router.ask_for(callers, coordinator, &ask, limit).await;
         failpoints::answered().await;
         match replied {
-            // The client's number is still good, and leads the next try to the same coordinator, which knows of all copies.
+            // Not settled, since an abort would be final for the client's number. The next attempt reaches the same coordinator under it.
             Ok((PeerReply::Answer(Answer::Again(reason)), _)) if id.is_some() => Ok(Answer::Again(reason)),
             Ok((PeerReply::Answer(answer), again)) => {
                 // A refusal is final only if no other leader was asked. An earlier try, or a copy that the client has sent through
@@ -390,10 +396,10 @@ impl Writer {
         }
     }
 
-    /// Makes a change at most once.
+    /// Proposes a change of the cluster's metadata to the first coordinator. It is numbered, so retries apply it at most once.
     ///
     /// # Errors
-    /// All but [`Error::Unknown`] mean that nothing was changed.
+    /// All but [`Error::Unknown`] and [`Error::Stopped`] mean that nothing was changed.
     pub(crate) async fn change(&self, context: &Context, body: Body) -> Result<Response> {
         let number = self.numbering.begin(HOME);
         let request = PeerRequest::Propose(Request {
