@@ -70,8 +70,8 @@ impl Exec {
     }
 }
 
-/// As [`Node::execute`], with the reply to each `PUBLISH`, which shards don't know. Subscribers are counted before the commit, since one
-/// may leave as soon as it has the message.
+/// As [`Node::execute`], and fills in the reply to each `PUBLISH`, since shards don't know the subscribers. These are counted before the
+/// commit, since one may leave as soon as it has the message.
 pub(super) async fn execute(
     node: &Node,
     context: &Context,

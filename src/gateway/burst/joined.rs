@@ -14,9 +14,9 @@ use quorate_machine::commands::Sharing;
 use quorate_machine::{Command, Touches};
 
 impl Running<'_> {
-    /// The places of the next items, if there are `EXEC`s or messages among them and they should share a commit.
+    /// The indexes of the next items, if there are `EXEC`s or `PUBLISH`es among them and they should share a commit.
     pub(super) fn next_mixed(&mut self) -> Option<Vec<usize>> {
-        // A message that follows no command needs no quorum, or for Redis replicas that of one shard. So it must not wait for others.
+        // A leading `PUBLISH` needs no quorum, or with Redis replicas that of one shard. In a shared commit it would depend on others.
         if self.at < self.unmixed_until
             || !self.may_join
             || self.order.has_failed()
@@ -36,7 +36,7 @@ impl Running<'_> {
     }
 
     fn can_mix(&self, item: &Item) -> bool {
-        // Another item may make the commit a computed one.
+        // Another item may make the whole commit run at the gateway, so commands that only a shard can run, as `LOCK`, stay out.
         let joins = |command: &Command| self.can_join(command, Sharing::Unnumbered);
         match item {
             Item::Run(command) => joins(command),
@@ -52,7 +52,8 @@ impl Running<'_> {
         let items = || places.iter().map(|&at| &self.items[at]);
         let execs = items().filter(|item| matches!(item, Item::Exec(_))).count();
         let commands = || items().flat_map(Item::commands);
-        // Reads need no log entry, and only a commit notices the failure of a strict transaction among others.
+        // A few steps are as fast as one commit. Reads alone never share one: they need no log entry, and the read path would miss the
+        // failure of a strict transaction among them.
         if steps <= STEPS_MAX && execs < 2 || !commands().any(Command::is_write) {
             return false;
         }
@@ -73,6 +74,7 @@ impl Running<'_> {
         let of_first = self.items[places[0]].commands().len();
         let replies = match execute(self.node, self.context, request, self.wrote).await {
             Ok(Outcome::Replies(replies)) if (of_first..=count).contains(&replies.len()) => replies,
+            // After an unknown outcome all items get the error, since running them one by one could run them twice.
             Err(error) if places.len() == 1 || !error.is_definite() => {
                 let reply = self.order.reply_to(&error, None);
                 for &at in places {
@@ -81,10 +83,12 @@ impl Running<'_> {
                 return;
             }
             outcome if places.len() == 1 => vec![only(outcome)],
+            // From here on nothing has run, so later steps retry the items. Commands that need no memory, as `DEL`, must still succeed.
             Err(Error::OutOfMemory) if !self.is_full => {
                 self.is_full = true;
                 return;
             }
+            // A strict transaction has failed, and rolled back its neighbours too. Run separately, it fails alone.
             Ok(Outcome::Failed(..)) if is_mixed => {
                 self.unmixed_until = places[places.len() - 1] + 1;
                 return;
@@ -104,7 +108,7 @@ impl Running<'_> {
             .collect();
         let has_refused = self.items.iter().any(|item| matches!(item, Item::Refused(_)));
         let apart = || Error::Invalid("the commands can't run together".into());
-        // A pipeline may end early, and a retry couldn't tell where.
+        // Not marked as a pipeline: that may run only its first commands, and a retry under the same number couldn't tell how many.
         let request = Execution {
             id: Some(number).filter(|_| !mutant::is(Mutant::StepsUnnumbered)),
             is_step: true,
@@ -113,7 +117,7 @@ impl Running<'_> {
         };
         let count = request.commands.len();
         let outcome = match self.order.error.clone() {
-            // A command was refused that another copy may be allowed to run.
+            // This node has refused a command that another node may accept. Running the rest would use up the number of the whole.
             Some(error) => Err(error),
             None if has_refused => Err(apart()),
             None => execute(self.node, self.context, request, self.wrote).await,

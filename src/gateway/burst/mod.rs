@@ -1,4 +1,4 @@
-//! Runs the data commands that have arrived together on a connection, so that they take effect in their order.
+//! Runs a *burst*, the data commands that have arrived together on a connection, in *steps*, so that they take effect in their order.
 //!
 //! ```text
 //!  commands on one shard ───────▶ one request                                      ┐
@@ -34,7 +34,7 @@ use quorate_base::{Reply, RequestId, Result};
 use quorate_cluster::{Context, Node, Outcome};
 use quorate_machine::{ChannelMessage, Command, Touches};
 
-/// A client's number for a request, and the smallest number whose reply the client may still ask for.
+/// A client's number (idempotency key) for a request, and the smallest number whose reply the client may still ask for.
 pub(crate) type Number = (RequestId, u64);
 
 /// A command to run, or a reply that is known already, such as a parse error.
@@ -49,7 +49,7 @@ pub(crate) enum Item {
     Exec(Box<Exec>),
     Publish(Box<ChannelMessage>),
     Ready(Reply),
-    /// The error for a command that Redis would have run. See [`Order`].
+    /// The error for a command that Redis would have run. The writes behind it may rely on it, so they are refused (`order.rs`).
     Refused(Reply),
 }
 
@@ -93,7 +93,7 @@ pub(crate) struct Burst {
     pub remember: ToRemember,
     /// The most commands that may be added, so that memory is reserved once.
     expected: usize,
-    /// Whether `first` has to run. Replies that are known already, as those to `SELECT`, take no time.
+    /// Whether `first` is a command that runs. One with a known reply, as `SELECT`, takes no time, so the next request replaces it.
     runs: bool,
 }
 

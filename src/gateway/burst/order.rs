@@ -20,7 +20,7 @@ pub(crate) struct Order {
     failed: BTreeSet<Option<u16>>,
     /// Makes the next burst one request with this number (`session/steps/`).
     pub number: Option<super::Number>,
-    /// The first error of the cluster since this was last cleared. Replies don't tell it, since a script can return any text.
+    /// The first error of the cluster since this was last cleared. It can't be read from the replies, since a script can return any text.
     pub error: Option<Error>,
 }
 
@@ -71,7 +71,7 @@ impl Order {
         Reply::err(error.to_string())
     }
 
-    /// Keeps the reply as [`Order::error`] if another node may give a better one. It must not come from a script.
+    /// Keeps a temporary error as [`Order::error`], since a retry at another node may succeed. The reply must not come from a script.
     pub(crate) fn note_temporary(&mut self, reply: &Reply) {
         if let (Reply::Error(why), Some(ErrorKind::Temporary)) = (reply, reply.error_kind()) {
             self.error.get_or_insert_with(|| Error::Unavailable(why.clone()));
@@ -111,7 +111,7 @@ impl Order {
         if rest != Rest::Nothing {
             return rest == Rest::Unparsed;
         }
-        // Lets the runtime look at its sockets.
+        // Lets the runtime poll its sockets, or the read below could miss requests that have already arrived.
         tokio::task::yield_now().await;
         // If the stream has ended or failed, the next read finds the end.
         let has_more = matches!(stream.read_buf(buffer).now_or_never(), Some(Ok(1..)));

@@ -38,7 +38,7 @@ pub(super) struct Running<'a> {
     pub reads_max: usize,
     /// False once a transaction of several items was refused. They run apart then, so that the error concerns only the one that causes it.
     pub may_join: bool,
-    /// The `EXEC`s and messages before this place run by themselves.
+    /// The `EXEC`s and `PUBLISH`es before this index don't share a commit with other items.
     pub unmixed_until: usize,
     /// Set once a transaction was refused because memory is full. Only commands that need none join the next ones.
     pub is_full: bool,
@@ -67,6 +67,7 @@ pub(crate) async fn run(
         may_join: true,
         is_full: false,
     };
+    // Stops when the replies are large, to bound memory, but not before the first item has one, so that the caller makes progress.
     while running.advance() && (running.bytes < PIPELINE_REPLIES_BYTES || running.at == 0) {
         running.step().await;
     }
@@ -85,6 +86,7 @@ impl Running<'_> {
             match self.items.get(self.at) {
                 None => return false,
                 Some(Item::Ready(_)) => {}
+                // The failure counts only from here on, so that the writes before it still run.
                 Some(Item::Refused(_)) => self.order.fail(None),
                 Some(_) => {
                     if !(self.order.has_failed() && self.refuse_writes()) {
@@ -117,7 +119,7 @@ impl Running<'_> {
         any
     }
 
-    /// Runs the next item, and those that can run with it. The rarer futures are boxed, because each connection has memory for this one.
+    /// Runs the next item, and those that can run with it. The rarer futures are boxed, since this one is part of each connection's memory.
     async fn step(&mut self) {
         // After a failure only reads are left, and the number must not count as committed.
         if let Some(number) = self.order.number.take().filter(|_| !self.order.has_failed()) {
@@ -140,6 +142,7 @@ impl Running<'_> {
                 self.order.note(&reply);
                 self.answer(self.at, reply, None);
             }
+            // Redis replicas get only what is in the shards' logs, so the messages have to be committed.
             Item::Publish(_) if self.node.replicates_messages() => {
                 let is_message = |item: &&Item| matches!(item, Item::Publish(_));
                 let messages = self.items[self.at..].iter().take_while(is_message).count();
@@ -197,7 +200,8 @@ impl Running<'_> {
         next
     }
 
-    /// How many of these commands can be sent at once.
+    /// How many of these commands can be sent at once without losing their order: a run on one shard, which executes them in order, or a
+    /// run of reads, which `shards.rs` validates. Writes to different shards could take effect in any order.
     fn first_step(&self, commands: &[OnShard]) -> usize {
         if !self.order.is_total() || commands.len() < 2 {
             return commands.len();
@@ -234,7 +238,7 @@ impl Running<'_> {
         }
     }
 
-    /// Whether a command may be in a transaction that `demands` this, and costs about as much there as by itself.
+    /// Whether a command may share a transaction that requires this level of [`Sharing`], and costs about as much there as by itself.
     pub(super) fn can_join(&self, command: &Command, demands: Sharing) -> bool {
         command.sharing() >= demands && command.weight() <= LARGE_BYTES && !(self.is_full && command.grows())
     }

@@ -21,7 +21,7 @@ use quorate_machine::Command;
 const READS_GROWTH: usize = 4;
 const READS_MIN: usize = 128;
 
-/// What a shard has answered, as far as that has not been given to the items yet.
+/// The part of a shard's answer that has yet to be handed to the items.
 struct Part {
     shard: u16,
     replies: IntoIter<Reply>,
@@ -71,7 +71,8 @@ impl Running<'_> {
             return self.take_replies(step, &mut [Part::new(*shard, answered)], false);
         }
         let is_checked = self.order.is_total();
-        // `settled` is called for all shards before the first request is sent.
+        // `settled` is called for all shards before the first request is sent. So keys that are unchanged since then had the values that
+        // were read at one common moment.
         let requests = by_shard.into_iter().map(|(shard, commands)| {
             let since = is_checked.then(|| node.settled(shard));
             async move { Part::new(shard, node.execute_each(context, shard, commands, since).await) }

@@ -67,7 +67,7 @@ impl Session {
 
     async fn run_until(&mut self, requests: &mut VecDeque<Vec<Bytes>>, began: Instant) -> Option<Stop> {
         let mut burst = Burst::for_requests(requests.len());
-        // `now` is known for as long as no request has waited.
+        // `now` saves reading the clock for each request. It is cleared by anything that may have waited.
         let (mut command, mut count, mut stop, mut now) = (None, 0, None, Some(began));
         while stop.is_none()
             && !self.is_over()
@@ -78,13 +78,15 @@ impl Session {
             }
             let kind = self.kind_of(&request, &burst, requests.is_empty());
             let is_observed = self.shared.is_paused_or_monitored();
-            // A numbered burst can't be divided.
+            // A numbered burst is one request with one idempotency key, so `CLIENT PAUSE` can stop it only before its first command.
             let may_pause = is_observed && (self.order.number.is_none() || count == 0);
+            // A request that runs outside the burst would overtake the commands gathered in it, so those run first.
             if (may_pause || matches!(kind, Kind::Access(_) | Kind::Other)) && !burst.items.is_empty() {
                 self.flush(now.take().unwrap_or_else(Instant::now), &mut burst)
                     .await;
             }
             stop = may_pause.then(|| self.is_held_up(&request)).flatten();
+            // Nor may it overtake the rest of a burst that has stopped to send large replies.
             if stop.is_some() || self.unfinished.is_some() {
                 requests.push_front(request);
                 break;
@@ -131,7 +133,7 @@ impl Session {
         stop
     }
 
-    /// Runs a request that can't join a burst. Returns whether it only prepares the next one.
+    /// Runs a request that can't join a burst. Returns whether it only prepares a later one, to which `CLIENT CACHING` must still apply.
     async fn run_other(
         &mut self,
         request: &[Bytes],
@@ -153,7 +155,7 @@ impl Session {
             || request[0].eq_ignore_ascii_case(b"client")
     }
 
-    /// Whether data commands can join a burst.
+    /// Whether data commands can join a burst. In the other states they need the checks of `requests.rs`, or the number of `QUORATE ONCE`.
     pub(super) fn gathers(&self) -> bool {
         self.transaction.number().is_none()
             && !self.only_listens()
@@ -305,6 +307,7 @@ impl Session {
         }
         let item = match parsed {
             Ok(command) => self.item(command),
+            // Redis has no such limit, so the writes behind it may rely on this command. Other parse errors happen in Redis too.
             Err(reply) if reply.is_over_limit() => Item::Refused(reply),
             Err(reply) => Item::Ready(reply),
         };
@@ -323,7 +326,7 @@ impl Session {
 
     /// Runs the commands of the burst, and leaves it empty. `begun` is the current time.
     async fn flush(&mut self, begun: Instant, burst: &mut Burst) {
-        // A part of a numbered burst must not take the number of the whole.
+        // A numbered burst that a closing connection has cut short must not run: a retry of the whole would get the record of this part.
         if burst.items.is_empty() || self.order.number.is_some() && self.replies.is_closing() {
             return;
         }

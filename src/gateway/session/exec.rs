@@ -40,12 +40,14 @@ impl Session {
         let Some((mut multi, mut conditions, refused)) = self.transaction.end() else {
             return Reply::err("ERR EXEC without MULTI");
         };
+        // Redis would have run this transaction, so the writes pipelined behind it may rely on it, and are refused.
         if multi.is_over_limit || refused.as_ref().is_some_and(Reply::is_error) {
             self.order.fail(None);
         }
         if multi.is_spoilt() {
             return Reply::err("EXECABORT Transaction discarded because of previous errors.");
         }
+        // After a failed `WATCH` there are no versions to check, and a commit could overwrite a concurrent change.
         if let Some(reply) = refused.filter(|_| !mutant::is(Mutant::RefusedWatchForgotten)) {
             return reply;
         }
@@ -77,7 +79,8 @@ impl Session {
         for entry in audited {
             entry.log(&reply);
         }
-        // Redis would have run a queued `SELECT`, unless a watched key has changed or a condition has failed.
+        // If a queued `SELECT` hasn't run where Redis would have run it, later commands would use the wrong database, so they are refused.
+        // The client expects no `SELECT` only after a changed watched key, a failed condition or a strict rollback.
         let is_undone = || {
             reply == Reply::NilArray
                 || reply == discarded(&Reply::wrong_type())
@@ -87,7 +90,7 @@ impl Session {
         reply
     }
 
-    /// `request` has no commands yet.
+    /// Commits the queue under the conditions and the number of `request`, which has no commands yet. Returns the reply to `EXEC`.
     async fn run_queue(&mut self, multi: &mut Multi, mut request: Execution) -> Reply {
         let _room = multi.take_room();
         let checks = match checks(&multi.queue) {
@@ -107,11 +110,12 @@ impl Session {
             .strict
             .then(|| (Box::new(self.state.clone()), self.transaction.number()));
         let answer = self.commit_queue(multi, request).await;
+        // A strict transaction runs the gateway's own commands before the commit, so without one their effects have to be undone.
         if let Some((state, number)) = before.filter(|_| !matches!(answer, Reply::Array(_))) {
             self.state = *state;
             self.transaction.set_number(number);
             self.transaction.unwatch();
-            // Among others the user, by whom a change of the users decides which connections to close.
+            // This also restores the user that other tasks see, by which an ACL change decides which connections to close.
             self.show_state();
         }
         if let Some(conditions) = compared.filter(|_| answer == Reply::NilArray)
@@ -201,9 +205,9 @@ impl Session {
                     exec.commands.push(command);
                     None
                 }
-                // Retries of this request fail here, too, so no strict one can have committed.
+                // A strict transaction fails here without settling its number. That is safe: every copy fails here, so none has committed.
                 Queued::Failed(reply) => Some(reply),
-                // It concerns the reads behind it.
+                // `CLIENT CACHING` decides whether the reads behind it are tracked, so it can't wait for the commit.
                 Queued::Own(request) if name == "client" && request[1].eq_ignore_ascii_case(b"caching") => {
                     Some(self.own_queued(name, &request).await)
                 }
@@ -229,9 +233,9 @@ impl Session {
         Ok((exec, later))
     }
 
-    /// Replaces the reply to a transaction whose conditions didn't hold by the error of a check that fails, if there is one. Otherwise a
-    /// watched key has changed. The checks are looked at after the transaction: a lock's token that is lost never comes back, and if an
-    /// entry has come back to its consumer, another try is right.
+    /// After a conflict, finds the failing `LOCKCHECK` or `XACKCHECK` by bisection, and returns its error. If none fails, a watched key has
+    /// changed, and `answer` stands. Reading them afterwards is sound: a lost lock token never becomes valid again, and if a stream entry
+    /// has returned to its consumer, nil rightly makes the client retry.
     async fn explain_conflict(&self, answer: Reply, checks: Vec<Command>) -> Reply {
         let mut suspects = &checks[..];
         while suspects.len() > 1 {
@@ -287,7 +291,8 @@ pub(super) fn is_plain(multi: &Multi) -> bool {
         && checks(&multi.queue).is_ok_and(|checks| checks.is_empty())
 }
 
-/// Makes each `PUBLISH` a data command, if the transaction has others or `even_alone` is set.
+/// Makes each `PUBLISH` a data command, so that it is published once, with the commit. If there are no other data commands, that needs
+/// `even_alone`, since it costs a commit.
 fn commit_messages(queue: &mut Queue, even_alone: bool) {
     if !queue
         .iter()
@@ -316,7 +321,7 @@ fn commit_messages(queue: &mut Queue, even_alone: bool) {
 fn checks(queue: &Queue) -> Result<Vec<Command>, Reply> {
     let mut acknowledged = std::collections::BTreeSet::new();
     let checks = queue.iter().filter_map(|(name, queued)| match queued {
-        // The entry would not be pending any more.
+        // A second acknowledgement of one entry must fail, but both conditions would hold, as they are checked before any command runs.
         Queued::Data(command)
             if command
                 .acknowledges()

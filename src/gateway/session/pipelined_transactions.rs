@@ -33,6 +33,7 @@ impl Session {
         if is_first && is_last {
             None
         } else if is("exec") {
+            // An `EXEC` in a burst carries no conditions, so one with arguments or a `WATCH` has to run by itself.
             let joins = request.len() == 1
                 && !self.transaction.has_watched()
                 && self.transaction.multi().is_some_and(is_plain);

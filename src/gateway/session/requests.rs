@@ -57,7 +57,7 @@ pub(crate) struct Session {
     pub(super) unfinished: Option<Box<Burst>>,
     /// The last request was refused before it could run.
     refused: bool,
-    /// The request that blocks, for another check of its client's rights.
+    /// The request that is blocked, kept so that its client's ACL permissions can be checked again.
     pub(super) blocked: Option<Vec<Bytes>>,
     pub(super) leases: Leases,
     /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
@@ -65,7 +65,7 @@ pub(crate) struct Session {
     pub(super) is_framed: bool,
     /// Whether its greeting is that of the Rust client or a package of 0.4.0; see `pinning.rs`.
     pub(super) may_be_client_of_0_4: bool,
-    /// Only if the connection is beyond the limit.
+    /// Set only if the connection was accepted beyond the connection limit, for operators (`screening.rs`).
     pub(super) place: Option<Box<Place>>,
 }
 
@@ -149,7 +149,8 @@ impl Session {
             .reply(explained.as_ref().unwrap_or(reply), self.state.protocol);
     }
 
-    /// Sends the gathered invalidation messages. Must not be called between a request and its reply, which may contain an outdated copy.
+    /// Sends the pending invalidations of client-side caching. Must not be called between a request and its reply: the client would get the
+    /// invalidation first, and then cache a stale value.
     #[inline]
     pub(super) fn tell_stale(&mut self) {
         if self.client.inbox.has_some() {
@@ -182,16 +183,17 @@ impl Session {
             self.audit(request, &reply);
         }
         if data.is_some() && self.transaction.is_outside() {
-            // The number belonged to this command, even if the command was refused.
+            // The number of `QUORATE ONCE` was meant for this command. Even after a refusal, the next one must not inherit it.
             self.transaction.set_number(None);
         }
         if let Some(own) = own.filter(|own| !queues || own.in_multi != InMulti::Queued || reply.is_error()) {
             self.note_outcome(own.name, request, &reply);
         }
+        // A data command that has run may be a script, which can imitate any error, so its reply is not classified here.
         if (data.is_none() || queues) && !self.order.has_failed() {
             self.order.note_temporary(&reply);
         }
-        // After a refused `WATCH`, `EXEC` replies nil, as it may in Redis.
+        // A failed `WATCH` needn't stop later writes: its `EXEC` replies nil, as it may in Redis, and the client retries.
         if own.is_some_and(|own| own.name != "watch") || reply.is_over_limit() {
             self.order.note(&reply);
         }
@@ -234,6 +236,7 @@ impl Session {
     }
 
     pub(super) fn parse(&mut self, spec: &'static commands::Spec, args: &[Bytes]) -> Result<Command, Reply> {
+        // Until an upgrade is finalized, a new command must stay out of the logs, which nodes of the older release have to apply.
         if !self.node.follows(spec.since) {
             return Err(Reply::err(format!("ERR {}", quorate_machine::NOT_FINAL)));
         }
@@ -249,11 +252,12 @@ impl Session {
             if let Some(multi) = self.transaction.multi_mut() {
                 multi.scripts.resolve(eval)?;
             }
+            // A resent step may have run at a node that had the script. It needs its recorded reply then, not `NOSCRIPT`.
             if self.is_framed {
                 scripts::replace_unknown(&self.node, eval);
             }
             scripts::resolve(&self.node, eval)?;
-            // `SORT` may run as a script, too. It was checked as a whole.
+            // The ACL checks each command that a script calls. `SORT` may run as a script too, but was checked as a whole.
             eval.guard = self.guard().filter(|_| spec.group == "scripting");
             eval.auditor = Some(self.books.auditor.clone());
         }
@@ -280,7 +284,8 @@ impl Session {
             (None, None) => Err(errors::unknown_command(name, args)),
         };
         if let Err(reply) = arity {
-            // For example `ROLLBACK TO SAVEPOINT`, after which the program goes on in its transaction.
+            // A malformed `COMMIT` or `ROLLBACK`, as `ROLLBACK TO SAVEPOINT`, fails the transaction but doesn't end it. The program goes on
+            // as if inside it, and its writes would otherwise take effect one by one.
             return self.refuse(own.filter(|own| !ends_begun(own)), reply);
         }
         if let Err(reply) = self.permit(request) {
@@ -306,6 +311,8 @@ impl Session {
         }
         let is_queued = self.transaction.is_open() && own.is_none_or(|own| own.in_multi == InMulti::Queued);
         let has_own_cause = self.transaction.begun().is_some_and(Begun::has_failed);
+        // A write behind a failed command may rely on it (`burst/order.rs`). A queued one is refused at its `EXEC`, and a failed `BEGIN`
+        // transaction gives its own error.
         if self.order.has_failed() && !is_queued && !has_own_cause && self.transaction.may_write(request) {
             return self.refuse(own, burst::after_failure());
         }
@@ -404,7 +411,7 @@ impl Session {
             (Some(own), Reply::Error(why)) if own.name == "begin" && self.transaction.is_outside() => {
                 self.transaction.set_begun(Begun::refused(why));
             }
-            // The client expects no transaction afterwards, and might have no right to end it otherwise.
+            // A refused `COMMIT` or `ROLLBACK` still ends the transaction: the client expects that, and may lack the permission to end it.
             (Some(own), _) if ends_begun(own) => self.transaction.roll_back(),
             _ => self.transaction.fail_begun(&reply),
         }

@@ -64,8 +64,7 @@ impl Session {
                 failed = Box::pin(self.read_ahead(&mut stream, &mut input, &mut requests)).await;
             }
             failed = self.screen(&mut requests).or(failed);
-            // The requests of a killed client are not run, nor new ones while the node stops. A client that sends without a pause never
-            // waits for its signals, so this has to be checked here.
+            // Run nothing for a killed client, or while the node stops. `read` notices that only when the socket is idle.
             if self.client.has_to_end() {
                 return self.replies.out.end(&mut stream).await;
             }
@@ -95,6 +94,7 @@ impl Session {
             }
             let read_ahead = hang_up.take_read();
             self.end_round(read_ahead, failed);
+            // Requests that were pipelined behind a failure run, with their writes refused, before the client sees the error.
             if self.holds_back(&mut stream, &mut input, has_none).await {
                 has_none = false;
                 if self.replies.out.unwritten() < PIPELINE_REPLIES_BYTES {
@@ -107,6 +107,7 @@ impl Session {
                 requeue().await;
             }
             self.write(&mut stream).await?;
+            // The buffer may have complete requests beyond the size of a burst. Waiting for the socket would stall them.
             let needs_more = has_none || input.buffer.is_empty();
             if self.replies.is_closing() || (needs_more && !self.read(&mut stream, &mut input).await?) {
                 return Box::pin(self.leave(&mut stream)).await;
@@ -115,8 +116,8 @@ impl Session {
         }
     }
 
-    /// Runs the rest of a burst with large replies, and waits for what has stopped the requests. `is_last`: no other has arrived behind
-    /// them. Returns false if the client is gone.
+    /// Runs the rest of a burst with large replies, and then waits out the blocking command or pause in `stop`. `is_last`: no request has
+    /// arrived behind it. Returns false if the client is gone.
     async fn go_on(
         &mut self,
         stop: Option<Stop>,
@@ -134,19 +135,21 @@ impl Session {
         }
         let Some(stop) = stop else { return Ok(true) };
         if is_last && !matches!(&stop, Stop::Waits(blocking) if blocking.command.is_write()) {
-            // The replies can't wait for the end of a blocking command.
+            // An error can't be held back during the wait. So this accepts writes again unless more have arrived, or the client's retry
+            // would be refused. A blocking write is excepted: it was sent behind the failure, and has to be refused itself.
             self.holds_back(stream, input, false).await;
         }
         self.write(stream).await?;
         self.wait_out(stop, stream, &mut input.buffer, hang_up).await
     }
 
-    /// Adds what follows the replies. `failed` is the error of a malformed request, and `read_ahead` bytes have come meanwhile.
+    /// Appends pending invalidations and messages to the replies, and then `failed`, the error of a malformed request, which closes the
+    /// connection. `read_ahead` bytes were read while the requests ran.
     pub(super) fn end_round(&mut self, read_ahead: usize, failed: Option<String>) {
         if read_ahead > 0 {
             self.shared.stats.bytes_in.add(read_ahead);
         }
-        // A client that sends without a pause never waits for the signal to do this.
+        // `read` sends these only when the socket is idle, so a client that sends without a pause would keep stale keys in its cache.
         self.tell_stale();
         let hears = self.hears();
         if let Some(message) = self.subscriptions.ready_message(hears)
@@ -168,7 +171,7 @@ impl Session {
         self.shared.stats.reads.add(1);
     }
 
-    /// Ends the connection, after the data if the client has asked for it.
+    /// Ends the connection. If the client is a Redis replica that has asked for the data, it is fed first.
     async fn leave(&mut self, stream: &mut Stream) -> io::Result<()> {
         let link = Link {
             node: &self.node,
@@ -258,13 +261,13 @@ impl Session {
             if input.ticket.is_none() {
                 input.ticket = self.shared.large.ticket(input.reader.expected()).await;
             }
-            // A large value comes without a pause, and heartbeats need this thread, too.
+            // A large value keeps the socket readable, and would starve the heartbeats on this thread.
             tokio::task::yield_now().await;
         } else if std::mem::take(&mut input.had_ticket) {
-            // The old buffer is as large as the large command.
+            // The buffer has grown to the size of a large command, which an idle connection must not keep.
             input.shrink();
         }
-        // A stranger's login may be inside the piece that is arriving.
+        // Limits the input of an unauthenticated client. On a resumable connection it gets one more piece, which may contain its login.
         let piece = usize::from(self.is_framed) * super::steps::PIECE_BYTES;
         if self.overreaches(input.reader.unfinished().saturating_sub(piece)) {
             return Ok(false);
