@@ -15,6 +15,7 @@ use crate::access::user::User;
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::facts::CATEGORIES;
 use crate::catalogue::{command, help};
+use crate::observe::replies::{Fields, array, record};
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_cluster::{Context, Node};
@@ -86,18 +87,13 @@ fn names(names: &[&'static str]) -> Reply {
     Reply::Array(names.iter().map(|name| Reply::bulk(*name)).collect())
 }
 
-type Field = (Reply, Reply);
-
-fn fields_of(selector: &Selector) -> Vec<Field> {
+fn fields_of(selector: &Selector) -> Fields {
     let line = |rules: Vec<Bytes>| Reply::bulk(rules.join(&b' '));
-    let fields = [
-        ("commands", selector.commands.rules()),
-        ("keys", selector.key_rules()),
-        ("channels", selector.channel_rules()),
-    ];
-    fields
-        .map(|(name, rules)| (Reply::bulk(name), line(rules)))
-        .into()
+    vec![
+        ("commands", line(selector.commands.rules())),
+        ("keys", line(selector.key_rules())),
+        ("channels", line(selector.channel_rules())),
+    ]
 }
 
 /// `ACL GETUSER`.
@@ -105,20 +101,17 @@ fn described(user: &User) -> Reply {
     let flags = user.flags().into_iter().map(Reply::bulk);
     let hashes = user.hashes().iter().cloned().map(Reply::Bulk);
     let mut fields = vec![
-        (Reply::bulk("flags"), Reply::Set(flags.collect())),
-        (Reply::bulk("passwords"), Reply::Array(hashes.collect())),
+        ("flags", Reply::Set(flags.collect())),
+        ("passwords", Reply::Array(hashes.collect())),
     ];
     let mut selectors = user.selectors.iter().map(fields_of);
     fields.extend(selectors.next().into_iter().flatten());
-    fields.push((
-        Reply::bulk("selectors"),
-        Reply::Array(selectors.map(Reply::Map).collect()),
-    ));
+    fields.push(("selectors", array(selectors, record)));
     let limits = user.limits.rules();
     if !limits.is_empty() {
-        fields.push((Reply::bulk("limits"), Reply::bulk(limits.join(&b' '))));
+        fields.push(("limits", Reply::bulk(limits.join(&b' '))));
     }
-    Reply::Map(fields)
+    record(fields)
 }
 
 async fn set_user(node: &Node, context: &Context, name: &Bytes, rules: &[Bytes]) -> Reply {

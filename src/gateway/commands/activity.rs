@@ -9,6 +9,7 @@ use bytes::Bytes;
 use crate::access::accounts::Login;
 use crate::access::doors::Refused;
 use crate::connections::measuring;
+use crate::observe::replies::{array, int, record};
 use crate::shared::Shared;
 use quorate_base::{GroupId, NodeId, Reply};
 use quorate_cluster::{BusyClient, ClusterEvent, EventKind, KeyScope, LargeKey, Node, Prefix, Unanswered};
@@ -45,25 +46,25 @@ impl Viewer<'_> {
         let is_restricted = scope != KeyScope::All;
         let found = self.node.activity().keys(scope).await;
         let lacks = |(shard, why): &(GroupId, Unanswered)| {
-            map([("shard", Reply::bulk(shard.to_string())), ("why", reason(*why))])
+            record([("shard", Reply::bulk(shard.to_string())), ("why", reason(*why))])
         };
-        map([
+        record([
             ("keys", int(found.count.keys)),
             ("bytes", int(found.count.bytes)),
             ("restricted", Reply::Bool(is_restricted)),
             ("age_ms", int(found.age_ms)),
-            ("largest", list(&found.count.largest, key_row)),
-            ("prefixes", list(&found.count.prefixes, prefix_row)),
-            ("missing", list(&found.unanswered, lacks)),
+            ("largest", array(&found.count.largest, key_row)),
+            ("prefixes", array(&found.count.prefixes, prefix_row)),
+            ("missing", array(&found.unanswered, lacks)),
         ])
     }
 
     /// `QUORATE CLIENTS`.
     pub(crate) async fn clients(&self) -> Reply {
         let found = self.node.activity().clients().await;
-        map([
-            ("clients", list(&found.rows, client_row)),
-            ("missing", list(&found.unanswered, missing_node)),
+        record([
+            ("clients", array(&found.rows, client_row)),
+            ("missing", array(&found.unanswered, missing_node)),
         ])
     }
 
@@ -82,23 +83,11 @@ impl Viewer<'_> {
         };
         let found = self.node.activity().events().await;
         let newest = found.rows.iter().rev().filter(is_shown).take(count);
-        map([
-            ("events", list(newest, event_row)),
-            ("missing", list(&found.unanswered, missing_node)),
+        record([
+            ("events", array(newest, event_row)),
+            ("missing", array(&found.unanswered, missing_node)),
         ])
     }
-}
-
-fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
-    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
-}
-
-fn list<T>(all: impl IntoIterator<Item = T>, row: impl Fn(T) -> Reply) -> Reply {
-    Reply::Array(all.into_iter().map(row).collect())
-}
-
-fn int(number: u64) -> Reply {
-    Reply::Int(number.cast_signed())
 }
 
 fn escaped(name: &[u8]) -> Reply {
@@ -113,11 +102,11 @@ fn reason(why: Unanswered) -> Reply {
 }
 
 fn missing_node(&(node, why): &(NodeId, Unanswered)) -> Reply {
-    map([("node", int(node)), ("why", reason(why))])
+    record([("node", int(node)), ("why", reason(why))])
 }
 
 fn key_row(key: &LargeKey) -> Reply {
-    map([
+    record([
         ("key", escaped(&key.name)),
         ("truncated", Reply::Bool(key.name.len() < key.name_bytes)),
         ("db", int(key.database.into())),
@@ -128,7 +117,7 @@ fn key_row(key: &LargeKey) -> Reply {
 }
 
 fn prefix_row(prefix: &Prefix) -> Reply {
-    map([
+    record([
         ("prefix", escaped(&prefix.text)),
         ("db", int(prefix.database.into())),
         ("keys", int(prefix.keys)),
@@ -138,11 +127,11 @@ fn prefix_row(prefix: &Prefix) -> Reply {
 }
 
 fn client_row(client: &BusyClient) -> Reply {
-    map([
+    record([
         ("host", Reply::bulk(client.host.clone())),
         ("name", escaped(&client.name)),
         ("user", escaped(&client.user)),
-        ("nodes", list(client.nodes.iter().copied(), int)),
+        ("nodes", array(client.nodes.iter().copied(), int)),
         ("connections", int(client.connections)),
         ("commands_per_s", int(client.commands)),
         ("bytes_in_per_s", int(client.bytes_in)),
@@ -152,10 +141,10 @@ fn client_row(client: &BusyClient) -> Reply {
 }
 
 fn event_row(ClusterEvent { event, seen_by }: &ClusterEvent) -> Reply {
-    map([
+    record([
         ("at_ms", int(event.at)),
         ("kind", Reply::bulk(event.kind.name())),
         ("text", Reply::bulk(event.text.clone())),
-        ("seen_by", list(seen_by.iter().copied(), int)),
+        ("seen_by", array(seen_by.iter().copied(), int)),
     ])
 }

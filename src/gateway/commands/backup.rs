@@ -6,6 +6,7 @@ use serde_json::json;
 use super::export::{copy_with_positions, name_of, named};
 use super::nodes::parse_cluster_id;
 use crate::access::accounts::Login;
+use crate::observe::replies::{done, failed};
 use quorate_base::{Reply, Result, database};
 use quorate_cluster::{CopiedShard, Node};
 
@@ -19,17 +20,13 @@ pub(crate) async fn backup(node: &Node, login: &mut Login, args: &[Bytes]) -> Re
         [word] if word.eq_ignore_ascii_case(b"users") => users(node).await,
         [word] if word.eq_ignore_ascii_case(b"begin") => {
             let begun = begin(node).await;
-            begun.map_or_else(
-                |error| Reply::err(error.to_string()),
-                |facts| Reply::bulk(facts.to_string()),
-            )
+            begun.map_or_else(failed, |facts| Reply::bulk(facts.to_string()))
         }
         [word, time] if word.eq_ignore_ascii_case(b"done") => {
             let Some(time) = number(time) else {
                 return Reply::err("ERR BACKUP DONE needs the time of a backup, from BACKUP BEGIN");
             };
-            let noted = node.cluster_settings().note_backup(time).await;
-            noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+            done(node.cluster_settings().note_backup(time).await)
         }
         [word, names @ ..] if word.eq_ignore_ascii_case(b"end") || word.eq_ignore_ascii_case(b"keep") => {
             let copied: Option<Vec<CopiedShard>> = names.iter().map(|name| named(name)).collect();
@@ -49,8 +46,7 @@ pub(crate) async fn backup(node: &Node, login: &mut Login, args: &[Bytes]) -> Re
             let Some(version) = number(version) else {
                 return Reply::err("ERR BACKUP RAISE needs a version, from the manifest of a backup");
             };
-            let raised = node.copier().raise_versions(version).await;
-            raised.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+            done(node.copier().raise_versions(version).await)
         }
         [word, id, answer] if word.eq_ignore_ascii_case(b"replaces") => {
             let Some((id, is_replaced)) = parse_cluster_id(id).zip(is_yes(answer)) else {
@@ -58,8 +54,7 @@ pub(crate) async fn backup(node: &Node, login: &mut Login, args: &[Bytes]) -> Re
                     "ERR BACKUP REPLACES needs the 32 hex digits of a cluster's id, and YES or NO",
                 );
             };
-            let noted = node.cluster_settings().note_replaced(id, is_replaced).await;
-            noted.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+            done(node.cluster_settings().note_replaced(id, is_replaced).await)
         }
         _ => Reply::err(
             "ERR try QUORATE BACKUP BEGIN, KEEP name …, END name …, DONE time, RAISE version, REPLACES id YES|NO, STANDBY YES|NO, IMPORTER or USERS",
@@ -71,16 +66,13 @@ async fn standby(node: &Node, answer: &[u8]) -> Reply {
     let Some(is_standby) = is_yes(answer) else {
         return Reply::err("ERR BACKUP STANDBY needs YES or NO");
     };
-    let set = node.cluster_users().set_standby(is_standby).await;
-    set.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
+    done(node.cluster_users().set_standby(is_standby).await)
 }
 
 /// Replies whether the cluster has ever had users of its own. `ACL LIST` doesn't show those that were deleted.
 async fn users(node: &Node) -> Reply {
-    match node.cluster_users().newest_users().await {
-        Ok(users) => Reply::Int(users.are_set().into()),
-        Err(error) => Reply::err(error.to_string()),
-    }
+    let users = node.cluster_users().newest_users().await;
+    users.map_or_else(failed, |users| Reply::Int(users.are_set().into()))
 }
 
 fn is_yes(answer: &[u8]) -> Option<bool> {

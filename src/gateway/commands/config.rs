@@ -12,6 +12,7 @@ use crate::catalogue::errors::text;
 use crate::catalogue::help;
 use crate::connections::limits::clients_max;
 use crate::connections::output::STALL;
+use crate::observe::replies::done;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::bounds::{ACL_LOG_ENTRIES_MAX, OUTPUT_BYTES_MAX, PUSHES_BYTES_MAX};
@@ -261,10 +262,6 @@ async fn set(node: &Node, context: &Context, pairs: &[Bytes]) -> Reply {
     }
 }
 
-fn done(changed: quorate_base::Result<()>) -> Reply {
-    changed.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
-}
-
 fn changes(node: &Node, pairs: &[Bytes]) -> Result<Vec<(Setting, SettingValue)>, Reply> {
     let mut named: Vec<(&str, Value, &Bytes, &Bytes)> = Vec::new();
     for pair in pairs.chunks(2) {
@@ -328,12 +325,8 @@ pub(crate) async fn stored(node: &Node, context: &Context, args: &[Bytes]) -> Re
     match args {
         [] => match node.cluster_settings().newest_settings().await {
             Ok(stored) => {
-                let values = stored.values().into_iter();
-                Reply::Map(
-                    values
-                        .map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)))
-                        .collect(),
-                )
+                let pair = |(name, value)| (Reply::bulk(name), Reply::bulk(value));
+                Reply::Map(stored.values().into_iter().map(pair).collect())
             }
             Err(error) => Reply::err(error.to_string()),
         },

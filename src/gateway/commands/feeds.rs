@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::catalogue::help;
+use crate::observe::replies::{array, failed, int, record};
 use quorate_base::bounds::FEEDS_MAX;
 use quorate_base::database::{key_in, name_of, split};
 use quorate_base::limits::FEED_PREFIX_BYTES_MAX;
@@ -24,11 +25,7 @@ pub(crate) async fn feed(
     let key = || key_in(database, &args[1]);
     let replied = match args[0].to_ascii_lowercase().as_slice() {
         b"help" => Ok(help::reply("feed")),
-        b"list" => node
-            .feeds()
-            .list()
-            .await
-            .map(|all| Reply::Array(all.iter().map(info).collect())),
+        b"list" => node.feeds().list().await.map(|all| array(&all, info)),
         b"info" => node
             .feeds()
             .describe_feed(&key())
@@ -40,7 +37,7 @@ pub(crate) async fn feed(
             Err(reply) => Ok(reply),
         },
     };
-    replied.unwrap_or_else(|error| Reply::err(error.to_string()))
+    replied.unwrap_or_else(failed)
 }
 
 fn options(node: &Node, name: &[u8], args: &[Bytes]) -> std::result::Result<Options, Reply> {
@@ -84,7 +81,6 @@ async fn create(
 
 fn info(description: &Description) -> Reply {
     let Description { feed, last, .. } = description;
-    let number = |number: u64| Reply::Int(i64::try_from(number).unwrap_or(i64::MAX));
     let (filter, ended) = (&feed.filter, feed.progress.ended.clone());
     let state = match ended {
         Some(_) => "ended",
@@ -92,22 +88,18 @@ fn info(description: &Description) -> Reply {
         None => "starting",
     };
     let prefixes = filter.prefixes.iter().cloned().map(Reply::Bulk);
-    let fields = [
+    record([
         ("key", Reply::Bulk(name_of(&filter.key))),
-        ("key-db", number(split(&filter.key).0.into())),
+        ("key-db", int(split(&filter.key).0.into())),
         ("prefixes", Reply::Array(prefixes.collect())),
-        (
-            "db",
-            filter.database.map_or(Reply::Nil, |only| number(only.into())),
-        ),
+        ("db", filter.database.map_or(Reply::Nil, |only| int(only.into()))),
         ("state", Reply::bulk(state)),
         ("error", ended.map_or(Reply::Nil, Reply::bulk)),
-        ("max-age-ms", number(feed.max_age_ms)),
-        ("max-bytes", number(feed.max_bytes)),
-        ("length", number(description.length)),
-        ("bytes", number(description.bytes)),
+        ("max-age-ms", int(feed.max_age_ms)),
+        ("max-bytes", int(feed.max_bytes)),
+        ("length", int(description.length)),
+        ("bytes", int(description.bytes)),
         ("last-id", Reply::bulk(last.to_string())),
         ("trimmed-id", Reply::bulk(feed.trimmed.to_string())),
-    ];
-    Reply::Map(fields.map(|(name, value)| (Reply::bulk(name), value)).into())
+    ])
 }

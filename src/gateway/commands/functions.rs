@@ -7,9 +7,10 @@ use tokio::time::Instant;
 
 use crate::catalogue::errors::{arity, text, unknown_or_arity, unknown_subcommand};
 use crate::catalogue::{facts, table};
+use crate::observe::replies::{failed, record};
+use quorate_base::Reply;
 use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_base::limits::FUNCTIONS_RESTORE_MS_MAX;
-use quorate_base::{Error, Reply};
 use quorate_cluster::{Context, Node};
 use quorate_machine::glob;
 use quorate_machine::{Function, FunctionChange, Library, RestorePolicy, dumped_codes, too_much};
@@ -47,11 +48,6 @@ pub(crate) async fn function(node: &Node, context: &Context, args: &[Bytes], is_
         _ => Ok(help()),
     };
     done.unwrap_or_else(|refused| refused)
-}
-
-#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-fn failed(error: Error) -> Reply {
-    Reply::err(error.to_string())
 }
 
 async fn change(node: &Node, context: &Context, change: FunctionChange, is_repeated: bool) -> Answer {
@@ -104,13 +100,8 @@ async fn load(node: &Node, context: &Context, args: &[Bytes], is_repeated: bool)
         }
     }
     let library = try_library(node, code).await?;
-    change(
-        node,
-        context,
-        FunctionChange::Load { library, replace },
-        is_repeated,
-    )
-    .await
+    let load = FunctionChange::Load { library, replace };
+    change(node, context, load, is_repeated).await
 }
 
 async fn try_library(node: &Node, code: &Bytes) -> Result<Library, Reply> {
@@ -147,31 +138,27 @@ fn fits(pattern: &[u8], library: &Library) -> bool {
     glob::matches(&lower, library.name.to_ascii_lowercase().as_bytes())
 }
 
-fn field(name: &'static str, value: Reply) -> (Reply, Reply) {
-    (Reply::bulk(name), value)
-}
-
 fn listed(library: &Library, with_code: bool) -> Reply {
     let function = |function: &Function| {
         let description = function.description.clone().map_or(Reply::Nil, Reply::Bulk);
         let flags = function.flags.iter();
         let flags = flags.map(|flag| Reply::Simple(flag.name().into())).collect();
-        Reply::Map(vec![
-            field("name", Reply::bulk(function.name.clone())),
-            field("description", description),
-            field("flags", Reply::Set(flags)),
+        record([
+            ("name", Reply::bulk(function.name.clone())),
+            ("description", description),
+            ("flags", Reply::Set(flags)),
         ])
     };
     let functions = library.functions.iter().map(function).collect();
     let mut fields = vec![
-        field("library_name", Reply::bulk(library.name.clone())),
-        field("engine", Reply::bulk("LUA")),
-        field("functions", Reply::Array(functions)),
+        ("library_name", Reply::bulk(library.name.clone())),
+        ("engine", Reply::bulk("LUA")),
+        ("functions", Reply::Array(functions)),
     ];
     if with_code {
-        fields.push(field("library_code", Reply::Bulk(library.code.clone())));
+        fields.push(("library_code", Reply::Bulk(library.code.clone())));
     }
-    Reply::Map(fields)
+    record(fields)
 }
 
 async fn dump(node: &Node) -> Answer {
@@ -211,13 +198,8 @@ async fn restore(node: &Node, context: &Context, args: &[Bytes], is_repeated: bo
         }
         libraries.push(library);
     }
-    change(
-        node,
-        context,
-        FunctionChange::Restore { libraries, policy },
-        is_repeated,
-    )
-    .await
+    let restore = FunctionChange::Restore { libraries, policy };
+    change(node, context, restore, is_repeated).await
 }
 
 async fn flush(node: &Node, context: &Context, args: &[Bytes]) -> Answer {
@@ -239,19 +221,19 @@ async fn stats(node: &Node) -> Answer {
         let head = [command.into(), name.clone(), eval.keys.len().to_string().into()];
         let command = head.into_iter().chain(eval.names()).chain(eval.args);
         let ms = i64::try_from(since.as_millis()).unwrap_or(i64::MAX);
-        Reply::Map(vec![
-            field("name", Reply::Bulk(name)),
-            field("command", Reply::Array(command.map(Reply::Bulk).collect())),
-            field("duration_ms", Reply::Int(ms)),
+        record([
+            ("name", Reply::Bulk(name)),
+            ("command", Reply::Array(command.map(Reply::Bulk).collect())),
+            ("duration_ms", Reply::Int(ms)),
         ])
     });
-    let counts = Reply::Map(vec![
-        field("libraries_count", Reply::count(libraries.iter().count())),
-        field("functions_count", Reply::count(functions)),
+    let counts = record([
+        ("libraries_count", Reply::count(libraries.iter().count())),
+        ("functions_count", Reply::count(functions)),
     ]);
-    Ok(Reply::Map(vec![
-        field("running_script", running.unwrap_or(Reply::Nil)),
-        field("engines", Reply::Map(vec![field("LUA", counts)])),
+    Ok(record([
+        ("running_script", running.unwrap_or(Reply::Nil)),
+        ("engines", record([("LUA", counts)])),
     ]))
 }
 

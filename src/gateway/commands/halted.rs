@@ -1,6 +1,6 @@
 //! `QUORATE HALTED`, `SKIP` and `RETRY`: the replicas that a log entry has halted, and the commands to skip or retry that entry.
 
-use super::nodes::{field, int, word};
+use crate::observe::replies::{array, int, record, word};
 use quorate_base::Reply;
 use quorate_cluster::{Absence, Node, status};
 use quorate_raft::halting::{HaltReason, Ruling};
@@ -22,16 +22,13 @@ pub(crate) fn halted(node: &Node) -> Reply {
             HaltReason::CrashLoop => "crashed",
             HaltReason::Hold => "held",
         };
-        Some(Reply::Map(vec![
-            field("group", word(&absence.group.to_string())),
-            field("index", int(halt.entry.index)),
-            field("node", int(absence.node)),
-            field("state", word(state)),
-            field("count", count),
-            field(
-                "commands",
-                Reply::Array(commands.iter().map(|one| word(one)).collect()),
-            ),
+        Some(record([
+            ("group", word(absence.group)),
+            ("index", int(halt.entry.index)),
+            ("node", int(absence.node)),
+            ("state", word(state)),
+            ("count", count),
+            ("commands", array(commands, word)),
         ]))
     };
     Reply::Array(status::halted(node).into_iter().filter_map(row).collect())

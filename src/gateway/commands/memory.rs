@@ -7,6 +7,7 @@ use bytes::Bytes;
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::help;
 use crate::observe::process::{self, Explained};
+use crate::observe::replies::{int, record};
 use quorate_base::Reply;
 use quorate_cluster::{Node, Size, status};
 
@@ -21,12 +22,11 @@ fn stats(node: &Node, sizes: &BTreeMap<u16, Size>) -> Reply {
     let (used, peak) = (node.memory_used(), node.memory_peak());
     let explained = Explained::new(memory, used, Node::count_in_process());
     let keys = sizes.values().map(|size| size.keys).sum::<u64>();
-    let int = |n: u64| Reply::Int(i64::try_from(n).unwrap_or(i64::MAX));
     let of = |part: u64, whole: u64| Reply::Double(part as f64 * 100.0 / (whole.max(1) as f64));
     let database = |(number, _): (&u16, _)| {
         let tables = ["overhead.hashtable.main", "overhead.hashtable.expires"];
-        let tables = tables.map(|name| (Reply::bulk(name), Reply::Int(0)));
-        (Reply::bulk(format!("db.{number}")), Reply::Map(tables.into()))
+        let tables = record(tables.map(|name| (name, Reply::Int(0))));
+        (Reply::bulk(format!("db.{number}")), tables)
     };
     let databases = sizes.iter().filter(|(_, size)| size.keys > 0).map(database);
     let first = [
@@ -58,15 +58,8 @@ fn stats(node: &Node, sizes: &BTreeMap<u16, Size>) -> Reply {
         ("fragmentation.bytes", Reply::Int(explained.rest())),
     ];
     let named = |(name, value): (&str, Reply)| (Reply::bulk(name.to_owned()), value);
-    let last = last.into_iter().map(named);
-    Reply::Map(
-        first
-            .into_iter()
-            .map(named)
-            .chain(databases)
-            .chain(last)
-            .collect(),
-    )
+    let (first, last) = (first.into_iter().map(named), last.map(named));
+    Reply::Map(first.chain(databases).chain(last).collect())
 }
 
 /// `MEMORY DOCTOR | MALLOC-STATS | PURGE | STATS | HELP`.

@@ -5,36 +5,33 @@
 use serde_json::Value;
 
 use crate::catalogue::errors::text;
-use quorate_base::{NodeId, Reply, Result};
+use crate::observe::replies::{Fields, array, done, failed, int, record, word};
+use quorate_base::{NodeId, Reply};
 use quorate_cluster::findings::{NodeVerdict, Verdict};
 use quorate_cluster::{About, Context, Node, NodeRow, PlanRow, Presence, Reason, map, status};
 use quorate_machine::map::{MapChange, MoveReason};
 
-/// The fields of a map.
-pub(super) type Fields = Vec<(Reply, Reply)>;
-
 /// `QUORATE NODES`: a map for each node.
 pub(crate) async fn nodes(node: &Node) -> Reply {
-    match map::nodes(node).await {
-        Ok(rows) => listed_nodes(&rows, &status::verdict(node)),
-        Err(error) => Reply::err(error.to_string()),
-    }
+    let rows = map::nodes(node).await;
+    rows.map_or_else(failed, |rows| listed_nodes(&rows, &status::verdict(node)))
 }
 
 /// `QUORATE PLAN`: a map for each group that changes its replicas or its slots or has to, and for each node that others wait for.
 pub(crate) async fn plan(node: &Node) -> Reply {
-    list(map::plan(node).await, plan_fields)
+    let rows = map::plan(node).await;
+    rows.map_or_else(failed, |rows| listed_plan(&rows))
 }
 
 /// `QUORATE LEADERS`: a map for each group, with its leader and why that leads.
 pub(crate) async fn leaders(node: &Node) -> Reply {
-    listed(&map::leaders(node).await, |row| {
-        vec![
-            field("group", word(&row.group.to_string())),
-            field("leader", row.leader.map_or(Reply::Nil, int)),
-            field("zone", row.zone.as_deref().map_or(Reply::Nil, word)),
-            field("why", word(&row.why)),
-        ]
+    array(map::leaders(node).await, |row| {
+        record([
+            ("group", word(row.group)),
+            ("leader", row.leader.map_or(Reply::Nil, int)),
+            ("zone", row.zone.as_deref().map_or(Reply::Nil, word)),
+            ("why", word(&row.why)),
+        ])
     })
 }
 
@@ -51,8 +48,8 @@ pub(crate) fn routes(node: &Node) -> Reply {
     };
     Reply::Array(vec![
         int(routes.epoch),
-        Reply::Array(routes.nodes.into_iter().map(place).collect()),
-        Reply::Array(routes.ranges.into_iter().map(range).collect()),
+        array(routes.nodes, place),
+        array(routes.ranges, range),
     ])
 }
 
@@ -89,17 +86,15 @@ pub(crate) async fn replicas(node: &Node, context: &Context, args: &[bytes::Byte
                 .groups
                 .values()
                 .filter(|voters| voters.len() != usize::from(map.replication));
-            Reply::Map(vec![
-                field("replicas", int(map.replication.into())),
-                field("changing", Reply::count(changing.count())),
-                field(
-                    "survives",
-                    Reply::count(status::verdict_by(node, &map).survives.unwrap_or(0)),
-                ),
+            let survives = status::verdict_by(node, &map).survives.unwrap_or(0);
+            record([
+                ("replicas", int(map.replication.into())),
+                ("changing", Reply::count(changing.count())),
+                ("survives", Reply::count(survives)),
             ])
         }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse() {
-            Ok(replicas) => done(map::set_replicas(node, context, replicas).await),
+            Ok(replicas) => done(map::change_map(node, context, MapChange::Replicas(replicas)).await),
             Err(_) => Reply::err("ERR the number of replicas must be odd, such as 3"),
         },
         _ => Reply::err("ERR try QUORATE REPLICAS or QUORATE REPLICAS SET n"),
@@ -110,7 +105,7 @@ pub(crate) async fn replicas(node: &Node, context: &Context, args: &[bytes::Byte
 pub(crate) async fn cancel(node: &Node, context: &Context, group: &[u8]) -> Reply {
     let map = match map::read_map(node).await {
         Ok(map) => map,
-        Err(error) => return Reply::err(error.to_string()),
+        Err(error) => return failed(error),
     };
     let name = text(group);
     let Some(group) = map.groups.keys().find(|group| group.to_string() == name) else {
@@ -122,57 +117,27 @@ pub(crate) async fn cancel(node: &Node, context: &Context, group: &[u8]) -> Repl
     done(map::change_map(node, context, MapChange::CallOff(*group)).await)
 }
 
-pub(super) fn done(changed: Result<()>) -> Reply {
-    changed.map_or_else(|error| Reply::err(error.to_string()), |()| Reply::ok())
-}
-
-pub(super) fn list<T>(rows: Result<Vec<T>>, fields: fn(&T) -> Fields) -> Reply {
-    match rows {
-        Ok(rows) => listed(&rows, fields),
-        Err(error) => Reply::err(error.to_string()),
-    }
-}
-
-fn listed<T>(rows: &[T], fields: impl Fn(&T) -> Fields) -> Reply {
-    Reply::Array(rows.iter().map(|row| Reply::Map(fields(row))).collect())
-}
-
 /// The reply to `QUORATE NODES` that has these nodes.
 #[must_use]
 pub(crate) fn listed_nodes(rows: &[NodeRow], verdict: &Verdict) -> Reply {
-    listed(rows, |row| {
+    array(rows, |row| {
         let judged = verdict.nodes.get(&row.id).map(judged);
-        [node_fields(row), judged.unwrap_or_default()].concat()
+        record([node_fields(row), judged.unwrap_or_default()].concat())
     })
 }
 
 fn judged(node: &NodeVerdict) -> Fields {
     vec![
-        field(
-            "labels",
-            Reply::Array(node.labels.iter().map(|label| word(label)).collect()),
-        ),
-        field("severity", node.severity.map_or(Reply::Nil, |it| word(it.name()))),
-        field("why_keep", node.why_keep.as_deref().map_or(Reply::Nil, word)),
+        ("labels", array(&node.labels, word)),
+        ("severity", node.severity.map_or(Reply::Nil, |it| word(it.name()))),
+        ("why_keep", node.why_keep.as_deref().map_or(Reply::Nil, word)),
     ]
 }
 
 /// The reply to `QUORATE PLAN` that has these rows.
 #[must_use]
 pub(crate) fn listed_plan(rows: &[PlanRow]) -> Reply {
-    listed(rows, plan_fields)
-}
-
-pub(super) fn field(name: &'static str, value: Reply) -> (Reply, Reply) {
-    (Reply::bulk(name), value)
-}
-
-pub(super) fn word(text: &str) -> Reply {
-    Reply::bulk(text.to_owned())
-}
-
-pub(super) fn int(number: u64) -> Reply {
-    Reply::Int(i64::try_from(number).unwrap_or(i64::MAX))
+    array(rows, |row| record(plan_fields(row)))
 }
 
 fn node_fields(row: &NodeRow) -> Fields {
@@ -183,20 +148,20 @@ fn node_fields(row: &NodeRow) -> Fields {
         Presence::Away(ms) => ("away", Some(*ms), None),
     };
     let mut fields = vec![
-        field("id", int(row.id)),
-        field("state", Reply::bulk(state)),
-        field("away_ms", away.map_or(Reply::Nil, int)),
-        field("leaves", Reply::Bool(member.leaves)),
-        field("replicas", Reply::count(row.replicas)),
-        field("client", word(&member.client)),
-        field("peer", word(&member.peer)),
-        field("admin", word(&member.admin)),
-        field("memcached", member.memcached.as_deref().map_or(Reply::Nil, word)),
-        field(
+        ("id", int(row.id)),
+        ("state", Reply::bulk(state)),
+        ("away_ms", away.map_or(Reply::Nil, int)),
+        ("leaves", Reply::Bool(member.leaves)),
+        ("replicas", Reply::count(row.replicas)),
+        ("client", word(&member.client)),
+        ("peer", word(&member.peer)),
+        ("admin", word(&member.admin)),
+        ("memcached", member.memcached.as_deref().map_or(Reply::Nil, word)),
+        (
             "redis_cluster",
             member.redis_cluster.as_deref().map_or(Reply::Nil, word),
         ),
-        field("zone", member.zone.as_deref().map_or(Reply::Nil, word)),
+        ("zone", member.zone.as_deref().map_or(Reply::Nil, word)),
     ];
     if let Some(about) = about {
         fields.extend(told(about));
@@ -208,31 +173,31 @@ fn node_fields(row: &NodeRow) -> Fields {
 fn told(about: &About) -> Fields {
     let disk = &about.disk;
     vec![
-        field("leads", Reply::count(about.leads)),
-        field("version", word(&about.version)),
-        field("uptime_ms", int(about.uptime_ms)),
-        field("refilling", Reply::Bool(about.refilling)),
-        field(
+        ("leads", Reply::count(about.leads)),
+        ("version", word(&about.version)),
+        ("uptime_ms", int(about.uptime_ms)),
+        ("refilling", Reply::Bool(about.refilling)),
+        (
             "memory",
-            Reply::Map(vec![
-                field("used", int(about.memory)),
-                field("limit", int(about.memory_limit)),
-                field("full", Reply::Bool(about.memory_full)),
+            record([
+                ("used", int(about.memory)),
+                ("limit", int(about.memory_limit)),
+                ("full", Reply::Bool(about.memory_full)),
             ]),
         ),
-        field(
+        (
             "disk",
-            Reply::Map(vec![
-                field("free", int(disk.free)),
-                field("reserve", int(disk.reserve)),
-                field("refuses", Reply::Bool(disk.refuses)),
+            record([
+                ("free", int(disk.free)),
+                ("reserve", int(disk.reserve)),
+                ("refuses", Reply::Bool(disk.refuses)),
             ]),
         ),
-        field(
+        (
             "clock_off_s",
             about.clock_off.map_or(Reply::Nil, |ms| Reply::Int(ms / 1000)),
         ),
-        field(
+        (
             "certificate_expires_s",
             about.certificate_expires_s.map_or(Reply::Nil, Reply::Int),
         ),
@@ -251,16 +216,13 @@ fn plan_fields(row: &PlanRow) -> Fields {
         Reason::Slots { to, slots } => format!("{slots} slots move to shard-{to}"),
     };
     vec![
-        field(
-            "group",
-            row.group.map_or(Reply::Nil, |group| word(&group.to_string())),
-        ),
-        field("from", row.from.map_or(Reply::Nil, int)),
-        field("to", row.to.map_or(Reply::Nil, int)),
-        field("why", word(&why)),
-        field("age_ms", row.age.map_or(Reply::Nil, int)),
-        field("progress", word(&row.progress)),
-        field("waits_for", row.waits_for.as_deref().map_or(Reply::Nil, word)),
+        ("group", row.group.map_or(Reply::Nil, word)),
+        ("from", row.from.map_or(Reply::Nil, int)),
+        ("to", row.to.map_or(Reply::Nil, int)),
+        ("why", word(&why)),
+        ("age_ms", row.age.map_or(Reply::Nil, int)),
+        ("progress", word(&row.progress)),
+        ("waits_for", row.waits_for.as_deref().map_or(Reply::Nil, word)),
     ]
 }
 
@@ -304,7 +266,7 @@ mod tests {
             replicas: 7,
             presence: Presence::Away(5_000),
         };
-        let away = as_json(&Reply::Map(node_fields(&row)));
+        let away = as_json(&record(node_fields(&row)));
         assert_eq!(away["state"], "away");
         assert_eq!(away["away_ms"], 5_000);
         assert_eq!(away["zone"], "a");
@@ -313,7 +275,7 @@ mod tests {
             memory: 9,
             ..About::default()
         }));
-        let up = as_json(&Reply::Map(node_fields(&row)));
+        let up = as_json(&record(node_fields(&row)));
         assert_eq!((&up["state"], &up["away_ms"]), (&json!("up"), &Value::Null));
         assert_eq!(up["memory"], json!({"used": 9, "limit": 0, "full": false}));
     }
@@ -332,9 +294,9 @@ mod tests {
         let expected = json!({
             "group": "shard-2", "to": 4, "from": null, "why": "too few replicas", "age_ms": null, "progress": "", "waits_for": "its turn"
         });
-        assert_eq!(as_json(&Reply::Map(plan_fields(&row))), expected);
+        assert_eq!(as_json(&record(plan_fields(&row))), expected);
         row.why = Reason::Slots { to: 5, slots: 9 };
-        let slots = as_json(&Reply::Map(plan_fields(&row)));
+        let slots = as_json(&record(plan_fields(&row)));
         assert_eq!(slots["why"], "9 slots move to shard-5");
     }
 }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use crate::burst::{Item, reached, run_all_for};
 use crate::catalogue::errors::{arity, text, unknown_subcommand};
+use crate::observe::replies::int;
 use quorate_base::Reply;
 use quorate_cluster::{Context, Kind, Node};
 use quorate_machine::ChannelMessage;
@@ -40,10 +41,7 @@ pub(crate) async fn pubsub(node: &Node, args: &[Bytes], only_here: bool) -> Repl
             let all = listening(node, kind, only_here).await;
             let count = |name: &Bytes| {
                 let count = all.get(name).copied().unwrap_or(0);
-                [
-                    Reply::Bulk(name.clone()),
-                    Reply::Int(i64::try_from(count).unwrap_or(i64::MAX)),
-                ]
+                [Reply::Bulk(name.clone()), int(count)]
             };
             Reply::Array(names.iter().flat_map(count).collect())
         }

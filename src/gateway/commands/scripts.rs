@@ -151,8 +151,3 @@ pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
         _ => unknown_subcommand("SCRIPT", &text(&args[0])),
     }
 }
-
-/// `TIME`. Never earlier than the time that a command has seen.
-pub(crate) fn time(node: &Node) -> Reply {
-    Reply::precise_time(node.precise_now())
-}

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 use self::masters::{Endpoint, Masters, host_of};
 use crate::catalogue::help;
 use crate::connections::clients::Client;
+use crate::observe::replies::record;
 use crate::shared::Shared;
 use quorate_base::{NodeId, Reply};
 use quorate_cluster::Node;
@@ -211,12 +212,7 @@ impl View {
 }
 
 fn map(fields: Fields) -> Reply {
-    let fields = fields.into_iter();
-    Reply::Map(
-        fields
-            .map(|(field, value)| (Reply::bulk(field), Reply::bulk(value)))
-            .collect(),
-    )
+    record(fields.into_iter().map(|(name, value)| (name, Reply::bulk(value))))
 }
 
 /// Milliseconds since the node was last heard.

@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub(crate) use super::info::info;
 use super::{functions, scripts, unsupported};
 use crate::catalogue::command::{help_on, is_help};
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::{Context, Node, map, status};
+use quorate_cluster::{Context, Node, status};
 
 /// A request for such a command, from a client or a script.
 #[derive(Clone, Copy)]
@@ -30,21 +31,9 @@ pub(crate) fn command(call: ServerCall<'_>) -> Reply {
     crate::catalogue::command::command(call.args)
 }
 
+/// Never earlier than the time that a command has seen.
 pub(crate) fn time(call: ServerCall<'_>) -> Reply {
-    scripts::time(call.node)
-}
-
-pub(crate) async fn info(call: ServerCall<'_>) -> Reply {
-    let topology = call.in_cluster_mode.then(|| map::topology(call.node));
-    super::info::info(
-        call.node,
-        call.shared,
-        call.database,
-        call.args,
-        topology.as_ref(),
-        call.proxy,
-    )
-    .await
+    Reply::precise_time(call.node.precise_now())
 }
 
 pub(crate) async fn role(call: ServerCall<'_>) -> Reply {

@@ -3,22 +3,26 @@
 
 use bytes::Bytes;
 
-use super::nodes::{Fields, done, field, int, list, word};
 use crate::catalogue::errors::text;
+use crate::observe::replies::{Fields, array, done, failed, int, record, word};
 use quorate_base::slot::{SLOTS, slot_of_name};
 use quorate_base::{GroupId, Reply};
 use quorate_cluster::{Context, Giving, Node, ShardRow, SlotsRow, map};
 use quorate_machine::SlotSet;
+use quorate_machine::settings::ShardAction;
 
 /// `QUORATE SHARDS`: a map for each shard. `OF key` names the one that has a key. `SET n` changes how many there are, `MOVE from to [slots]`
 /// moves slots of one shard to another, and `STOP` ends that. `SET AUTO` lets the cluster choose their number.
 pub(crate) async fn shards(node: &Node, context: &Context, args: &[Bytes]) -> Reply {
     match args {
-        [] => list(map::shards(node).await, fields),
+        [] => {
+            let rows = map::shards(node).await;
+            rows.map_or_else(failed, |rows| array(&rows, |row| record(fields(row))))
+        }
         // By the map that this node knows, so it works in an outage, too.
         [sub, key] if sub.eq_ignore_ascii_case(b"of") => {
             let shard = node.ring().shard_of_slot(slot_of_name(key));
-            word(&GroupId::Shard(shard).to_string())
+            word(GroupId::Shard(shard))
         }
         [sub, mode] if sub.eq_ignore_ascii_case(b"set") && mode.eq_ignore_ascii_case(b"auto") => {
             done(map::set_auto_shards(node, context).await)
@@ -41,10 +45,8 @@ pub(crate) async fn shards(node: &Node, context: &Context, args: &[Bytes]) -> Re
             else {
                 return Reply::err("ERR expected a number of slots, or ranges such as 0-99,200-200");
             };
-            match map::give_slots(node, context, from, to, which).await {
-                Ok(slots) => Reply::count(slots),
-                Err(error) => Reply::err(error.to_string()),
-            }
+            let given = map::give_slots(node, context, from, to, which).await;
+            given.map_or_else(failed, Reply::count)
         }
         _ => Reply::err(
             "ERR try QUORATE SHARDS, QUORATE SHARDS OF key, QUORATE SHARDS SET n|AUTO, QUORATE SHARDS MOVE from to [slots], or QUORATE \
@@ -77,33 +79,27 @@ fn giving(slots: &str) -> Option<Giving> {
 
 fn fields(row: &ShardRow) -> Fields {
     let load = row.load.as_deref();
-    let gives = row.gives.iter().map(|gives| Reply::Map(slots_fields(gives)));
-    let actions = row.actions.iter().map(|action| {
-        Reply::Map(vec![
-            field("at_ms", int(action.at)),
-            field("text", word(&action.text)),
-        ])
-    });
+    let action = |it: &ShardAction| record([("at_ms", int(it.at)), ("text", word(&it.text))]);
     vec![
-        field("shard", int(row.shard.into())),
-        field("leader", load.map_or(Reply::Nil, |load| int(load.node))),
-        field("slots", Reply::count(row.slots)),
-        field("keys", load.map_or(Reply::Nil, |load| int(load.keys))),
-        field("bytes", load.map_or(Reply::Nil, |load| int(load.bytes))),
-        field("writes", load.map_or(Reply::Nil, |load| int(load.writes))),
-        field("gives", Reply::Array(gives.collect())),
-        field("mode", word(if row.is_auto { "auto" } else { "fixed" })),
-        field("actions", Reply::Array(actions.collect())),
+        ("shard", int(row.shard.into())),
+        ("leader", load.map_or(Reply::Nil, |load| int(load.node))),
+        ("slots", Reply::count(row.slots)),
+        ("keys", load.map_or(Reply::Nil, |load| int(load.keys))),
+        ("bytes", load.map_or(Reply::Nil, |load| int(load.bytes))),
+        ("writes", load.map_or(Reply::Nil, |load| int(load.writes))),
+        ("gives", array(&row.gives, |gives| record(slots_fields(gives)))),
+        ("mode", word(if row.is_auto { "auto" } else { "fixed" })),
+        ("actions", array(&row.actions, action)),
     ]
 }
 
 fn slots_fields(row: &SlotsRow) -> Fields {
     vec![
-        field("to", int(row.to.into())),
-        field("slots", Reply::count(row.slots)),
-        field("age_ms", row.age.map_or(Reply::Nil, int)),
-        field("progress", word(&row.progress)),
-        field("waits_for", row.waits_for.as_deref().map_or(Reply::Nil, word)),
+        ("to", int(row.to.into())),
+        ("slots", Reply::count(row.slots)),
+        ("age_ms", row.age.map_or(Reply::Nil, int)),
+        ("progress", word(&row.progress)),
+        ("waits_for", row.waits_for.as_deref().map_or(Reply::Nil, word)),
     ]
 }
 
@@ -152,13 +148,13 @@ mod tests {
             "shard": 1, "leader": null, "slots": 4096, "keys": null, "bytes": null, "writes": null, "gives": gives,
             "mode": "auto", "actions": []
         });
-        assert_eq!(as_json(&Reply::Map(fields(&row))), silent);
+        assert_eq!(as_json(&record(fields(&row))), silent);
         row.load = Some(Box::new(ShardLoad {
             node: 3,
             keys: 7,
             ..ShardLoad::default()
         }));
-        let told = as_json(&Reply::Map(fields(&row)));
+        let told = as_json(&record(fields(&row)));
         assert_eq!((&told["leader"], &told["keys"]), (&json!(3), &json!(7)));
     }
 }

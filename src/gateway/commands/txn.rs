@@ -6,19 +6,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::access::accounts::Login;
+use crate::observe::replies::{Fields, array, failed, int, record, word};
 use crate::shared::Shared;
 use quorate_base::limits::TXN_WAIT_MS_MAX;
 use quorate_base::{GroupId, Millis, NodeId, Reply, TxnId};
 use quorate_cluster::{
-    Asker, Node, OpenTransaction, OpenTransactions, Overview, Question, RequestOutcome, TransactionRow,
-    status,
+    Asker, Node, OpenTransaction, OpenTransactions, Overview, Question, TransactionRow, status,
 };
 use quorate_machine::{Row, SessionOwner};
 
 const USAGE: &str = "ERR unknown subcommand or wrong number of arguments. Try TXN LIST, TXN INFO id, TXN STATUS id [RECENT], \
                      TXN WAIT id ms [RECENT], TXN RESOLVE id [RECENT].";
-
-type Fields = Vec<(Reply, Reply)>;
 
 pub(crate) async fn txn(node: &Node, shared: &Shared, login: &Login, args: &[Bytes]) -> Reply {
     let Some((sub, rest)) = args.split_first() else {
@@ -53,10 +51,8 @@ pub(crate) async fn txn(node: &Node, shared: &Shared, login: &Login, args: &[Byt
         },
         _ => return Reply::err(USAGE),
     };
-    match node.questions().answer(id, &asker, question).await {
-        Ok(known) => word(known),
-        Err(error) => Reply::err(error.to_string()),
-    }
+    let known = node.questions().answer(id, &asker, question).await;
+    known.map_or_else(failed, |known| word(known.name()))
 }
 
 /// Whoever may run `TXN RESOLVE` may settle the requests of all users.
@@ -91,60 +87,28 @@ fn limit(ms: &[u8]) -> Option<Duration> {
     ms.filter(|&ms| ms <= TXN_WAIT_MS_MAX).map(Duration::from_millis)
 }
 
-fn word(known: RequestOutcome) -> Reply {
-    Reply::bulk(known.name())
-}
-
-fn text<T: ToString + ?Sized>(text: &T) -> Reply {
-    Reply::bulk(text.to_string())
-}
-
-fn field(name: &'static str, value: Reply) -> (Reply, Reply) {
-    (Reply::bulk(name), value)
-}
-
-fn group(group: Option<GroupId>) -> Reply {
-    group.map_or(Reply::Nil, |group| text(&group))
-}
-
 fn millis(ms: Option<Millis>) -> Reply {
-    ms.map_or(Reply::Nil, |ms| Reply::Int(i64::try_from(ms).unwrap_or(i64::MAX)))
-}
-
-fn texts<T: ToString>(all: impl IntoIterator<Item = T>) -> Reply {
-    Reply::Array(all.into_iter().map(|each| text(&each)).collect())
+    ms.map_or(Reply::Nil, int)
 }
 
 /// A row for each transaction, then one for each group that left out some or didn't answer. Those after `BEGIN` follow.
 fn list(overview: &Overview, open: &BTreeMap<NodeId, OpenTransactions>) -> Reply {
-    let mut rows: Vec<Reply> = overview
-        .transactions()
-        .iter()
-        .map(|known| Reply::Map(under_way(known, overview.at)))
-        .collect();
-    for (group, listing) in overview
-        .listings
-        .iter()
-        .filter(|(_, listing)| listing.left_out > 0)
-    {
-        rows.push(Reply::Map(vec![
-            field("group", text(group)),
-            field("left-out", Reply::count(listing.left_out)),
-        ]));
+    let left_out = |group: Reply, count: usize| {
+        (count > 0).then(|| record([("group", group), ("left-out", Reply::count(count))]))
+    };
+    let mut rows = Vec::new();
+    for known in overview.transactions() {
+        rows.push(record(under_way(&known, overview.at)));
+    }
+    for (group, listing) in &overview.listings {
+        rows.extend(left_out(word(group), listing.left_out));
     }
     rows.extend(silent(overview));
     for (node, open) in open {
-        rows.extend(
-            open.oldest
-                .iter()
-                .map(|one| Reply::Map(begun(*node, one, overview.at))),
-        );
-        if open.left_out > 0 {
-            rows.push(Reply::Map(vec![
-                field("group", text(&format!("node-{node}"))),
-                field("left-out", Reply::count(open.left_out)),
-            ]));
+        for one in &open.oldest {
+            rows.push(record(begun(*node, one, overview.at)));
         }
+        rows.extend(left_out(word(format!("node-{node}")), open.left_out));
     }
     Reply::Array(rows)
 }
@@ -157,34 +121,34 @@ fn begun(node: NodeId, open: &OpenTransaction, now: Millis) -> Fields {
         "ROLLBACK"
     };
     vec![
-        field("id", text(&format!("client-{}@node-{node}", open.client))),
-        field("state", text(open.state())),
-        field("age-ms", millis(Some(open.age_ms))),
-        field("deadline", millis(open.left_ms.map(|left| now + left))),
-        field("coordinator", Reply::Nil),
-        field("participants", Reply::Array(Vec::new())),
-        field("waits-for", texts([format!("its client's {end}")])),
+        ("id", word(format!("client-{}@node-{node}", open.client))),
+        ("state", word(open.state())),
+        ("age-ms", int(open.age_ms)),
+        ("deadline", millis(open.left_ms.map(|left| now + left))),
+        ("coordinator", Reply::Nil),
+        ("participants", Reply::Array(Vec::new())),
+        ("waits-for", array([format!("its client's {end}")], word)),
     ]
 }
 
 fn silent(overview: &Overview) -> impl Iterator<Item = Reply> {
     overview.silent.iter().map(|(group, why)| {
-        Reply::Map(vec![
-            field("group", text(group)),
-            field("error", text(&format!("CLUSTERDOWN {why}"))),
+        record([
+            ("group", word(group)),
+            ("error", word(format!("CLUSTERDOWN {why}"))),
         ])
     })
 }
 
 fn under_way(known: &TransactionRow, now: Millis) -> Fields {
     vec![
-        field("id", text(&known.id)),
-        field("state", text(known.state.name())),
-        field("age-ms", millis(known.started.map(|at| now.saturating_sub(at)))),
-        field("deadline", millis(known.deadline)),
-        field("coordinator", group(known.coordinator)),
-        field("participants", texts(&known.participants)),
-        field("waits-for", texts(&known.waits)),
+        ("id", word(known.id)),
+        ("state", word(known.state.name())),
+        ("age-ms", millis(known.started.map(|at| now.saturating_sub(at)))),
+        ("deadline", millis(known.deadline)),
+        ("coordinator", known.coordinator.map_or(Reply::Nil, word)),
+        ("participants", array(&known.participants, word)),
+        ("waits-for", array(&known.waits, word)),
     ]
 }
 
@@ -197,13 +161,13 @@ async fn info(node: &Node, id: TxnId, asker: &Asker) -> Reply {
     );
     let rows = overview
         .rows()
-        .map(|(at, row)| Reply::Map(row_fields(*at, row, overview.at)));
+        .map(|(at, row)| record(row_fields(*at, row, overview.at)));
     let rows = rows.chain(silent(&overview)).collect();
-    Reply::Map(vec![
-        field("id", text(&id)),
-        field("outcome", word(known)),
-        field("groups", Reply::Array(rows)),
-        field("unanswered", texts(unasked)),
+    record([
+        ("id", word(id)),
+        ("outcome", word(known.name())),
+        ("groups", Reply::Array(rows)),
+        ("unanswered", array(unasked, word)),
     ])
 }
 
@@ -211,17 +175,17 @@ fn row_fields(at: GroupId, row: &Row, now: Millis) -> Fields {
     let more = (row.more_waits > 0).then(|| format!("{} more", row.more_waits));
     let waits = row.waits.iter().map(ToString::to_string).chain(more);
     vec![
-        field("group", text(&at)),
-        field("state", text(row.state.name())),
-        field(
+        ("group", word(at)),
+        ("state", word(row.state.name())),
+        (
             "attempt",
             row.attempt
-                .map_or(Reply::Nil, |a| text(&format!("{}.{}", a.term, a.number))),
+                .map_or(Reply::Nil, |a| word(format!("{}.{}", a.term, a.number))),
         ),
-        field("age-ms", millis(row.started.map(|at| now.saturating_sub(at)))),
-        field("deadline", millis(row.deadline)),
-        field("coordinator", group(row.coordinator)),
-        field("participants", texts(&row.participants)),
-        field("waits-for", texts(waits)),
+        ("age-ms", millis(row.started.map(|at| now.saturating_sub(at)))),
+        ("deadline", millis(row.deadline)),
+        ("coordinator", row.coordinator.map_or(Reply::Nil, word)),
+        ("participants", array(&row.participants, word)),
+        ("waits-for", array(waits, word)),
     ]
 }

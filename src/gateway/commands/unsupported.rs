@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use crate::catalogue::help;
+use crate::observe::replies::record;
 use quorate_base::{REDIS_VERSION, Reply};
 use quorate_machine::commands::parse_i64;
 
@@ -24,8 +25,7 @@ pub(crate) fn modules() -> Reply {
         ("path", Reply::bulk("")),
         ("args", Reply::Array(Vec::new())),
     ];
-    let fields = fields.map(|(field, value)| (Reply::bulk(field), value));
-    Reply::Array(vec![Reply::Map(fields.into())])
+    Reply::Array(vec![record(fields)])
 }
 
 /// `MODULE LIST | LOAD | LOADEX | UNLOAD | HELP`: no module can be loaded.

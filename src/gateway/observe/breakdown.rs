@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::replies::{int, word};
 use quorate_base::spent::micros;
 use quorate_base::{GroupId, NodeId, Reply, Spent, TxnId};
 use quorate_cluster::sent::Sent;
@@ -36,22 +37,15 @@ impl Part {
     }
 
     fn fields(&self) -> Reply {
-        let group = self
-            .group
-            .map_or(Reply::Nil, |group| Reply::bulk(group.to_string()));
         let mut fields = vec![
             (Reply::bulk("step"), Reply::bulk(self.name.clone())),
             (Reply::bulk("node"), int(self.node)),
-            (Reply::bulk("group"), group),
+            (Reply::bulk("group"), self.group.map_or(Reply::Nil, word)),
         ];
         let spent = self.spent.parts().into_iter();
         fields.extend(spent.map(|(name, micros)| (Reply::bulk(format!("{name}_us")), int(micros.into()))));
         Reply::Map(fields)
     }
-}
-
-pub(crate) fn int(number: u64) -> Reply {
-    Reply::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
 /// What all nodes have told, by what it is about.

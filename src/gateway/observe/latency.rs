@@ -8,6 +8,7 @@ use bytes::Bytes;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
+use super::replies::{array, int, record};
 use super::stats::Stats;
 use crate::catalogue::errors::{arity, text};
 use crate::catalogue::help;
@@ -36,10 +37,6 @@ pub(crate) struct Latency {
 const DISABLED: &str = "I'm sorry, Dave, I can't do that. Latency monitoring is disabled in this Redis instance. You may use \
                         \"CONFIG SET latency-monitor-threshold <milliseconds>.\" in order to enable it. If we weren't in a deep \
                         space mission I'd suggest to take a look at https://redis.io/topics/latency-monitor.\n";
-
-fn int(n: u64) -> Reply {
-    Reply::Int(i64::try_from(n).unwrap_or(i64::MAX))
-}
 
 impl Latency {
     /// Records that an event took long.
@@ -78,11 +75,7 @@ impl Latency {
     fn history(&self, name: &str) -> Reply {
         let events = self.events.lock();
         let samples = events.get(name).into_iter().flat_map(|event| &event.samples);
-        Reply::Array(
-            samples
-                .map(|(at, millis)| Reply::Array(vec![int(*at), int(*millis)]))
-                .collect(),
-        )
+        array(samples, |(at, millis)| array([*at, *millis], int))
     }
 
     /// `RESET [event …]`: forgets these events, or all. Replies their number.
@@ -183,11 +176,11 @@ fn histogram(stats: &Stats, names: &[Bytes]) -> Reply {
     let shown = spreads.into_iter().filter(|(name, _)| wanted(name));
     let rows = shown.map(|(name, (calls, steps))| {
         let steps = steps.into_iter().map(|(micros, calls)| (int(micros), int(calls)));
-        let row = vec![
-            (Reply::bulk("calls"), int(calls)),
-            (Reply::bulk("histogram_usec"), Reply::Map(steps.collect())),
+        let row = [
+            ("calls", int(calls)),
+            ("histogram_usec", Reply::Map(steps.collect())),
         ];
-        (Reply::bulk(name), Reply::Map(row))
+        (Reply::bulk(name), record(row))
     });
     Reply::Map(rows.collect())
 }

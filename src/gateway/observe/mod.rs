@@ -10,5 +10,6 @@ pub(crate) mod hot_keys;
 pub(crate) mod latency;
 pub(crate) mod monitors;
 pub(crate) mod process;
+pub(crate) mod replies;
 pub(crate) mod slowlog;
 pub(crate) mod stats;

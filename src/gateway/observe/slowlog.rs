@@ -11,7 +11,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::breakdown::{self, Part, SlowStepIndex, int};
+use super::breakdown::{self, Part, SlowStepIndex};
+use super::replies::{array, int, record};
 use crate::catalogue::errors::{self, text};
 use crate::catalogue::{facts, help, table};
 use quorate_base::bounds::SLOWLOG_LEN_MAX;
@@ -198,19 +199,15 @@ impl Slowlog {
     pub(crate) fn explained(&self, count: usize, words: usize) -> Reply {
         let shown = |entry: &Entry| {
             let summary = entry.parts.as_deref().map(breakdown::summary);
-            let field = |name: &'static str, value| (Reply::bulk(name), value);
-            Reply::Map(vec![
-                field("id", int(entry.id)),
-                field("at_ms", int(entry.at)),
-                field("took_us", int(entry.took.as_micros() as u64)),
-                field(
-                    "command",
-                    Reply::Array(entry.args.each().take(words).map(Reply::Bulk).collect()),
-                ),
-                field("client", Reply::bulk(entry.address.clone())),
-                field("name", Reply::Bulk(entry.name.clone())),
-                field("where", summary.map_or(Reply::Nil, Reply::bulk)),
-                field(
+            record([
+                ("id", int(entry.id)),
+                ("at_ms", int(entry.at)),
+                ("took_us", int(entry.took.as_micros() as u64)),
+                ("command", array(entry.args.each().take(words), Reply::Bulk)),
+                ("client", Reply::bulk(entry.address.clone())),
+                ("name", Reply::Bulk(entry.name.clone())),
+                ("where", summary.map_or(Reply::Nil, Reply::bulk)),
+                (
                     "steps",
                     breakdown::listed(entry.parts.as_deref().unwrap_or_default()),
                 ),

@@ -84,15 +84,7 @@ impl Accepting {
             };
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,
-                // Only this client is gone.
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset
-                    ) =>
-                {
-                    continue;
-                }
+                Err(e) if is_hang_up(&e) => continue,
                 Err(e) => {
                     if !std::mem::replace(&mut failing, true) {
                         tracing::warn!("cannot accept client connections, will keep trying: {e}");
@@ -183,6 +175,11 @@ impl Accepting {
         self.shared.connections.load(Ordering::Relaxed) < most
             && files::leaves_enough(stream.descriptor(), Caller::Client)
     }
+}
+
+/// Whether `accept` has failed only because its client is gone.
+pub(super) fn is_hang_up(error: &io::Error) -> bool {
+    [ErrorKind::ConnectionAborted, ErrorKind::ConnectionReset].contains(&error.kind())
 }
 
 async fn refuse(mut stream: Stream, protocol: ClientProtocol) {

@@ -9,7 +9,7 @@ mod activity;
 mod console;
 mod probes;
 
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,6 +27,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::Value;
 
+use super::accept::is_hang_up;
 use super::metrics;
 use super::starting::Starting;
 use crate::access::accounts::Login;
@@ -174,15 +175,7 @@ impl axum::serve::Listener for Port {
         loop {
             let (stream, from) = match self.listener.accept().await {
                 Ok(accepted) => accepted,
-                // Only this one is gone.
-                Err(e)
-                    if matches!(
-                        e.kind(),
-                        ErrorKind::ConnectionAborted | ErrorKind::ConnectionReset
-                    ) =>
-                {
-                    continue;
-                }
+                Err(e) if is_hang_up(&e) => continue,
                 Err(e) => {
                     tracing::warn!("cannot accept a connection to the admin port: {e}");
                     tokio::time::sleep(PAUSE).await;

@@ -58,21 +58,17 @@ impl Ports {
     pub(super) fn open(self, accepting: &Accepting) {
         for (port, listener, address) in self.0 {
             let accepting = accepting.clone();
-            match port {
+            let protocol = match port {
                 Port::Admin => {
                     let Accepting { starting, shared, .. } = accepting;
                     quorate_host::spawn(admin::serve(listener, address, starting, shared));
+                    continue;
                 }
-                Port::Memcached => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Memcached));
-                }
-                Port::RedisCluster => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::RedisCluster));
-                }
-                Port::Client | Port::Peer => {
-                    quorate_host::spawn(accepting.accept(listener, address, ClientProtocol::Redis));
-                }
-            }
+                Port::Memcached => ClientProtocol::Memcached,
+                Port::RedisCluster => ClientProtocol::RedisCluster,
+                Port::Client | Port::Peer => ClientProtocol::Redis,
+            };
+            quorate_host::spawn(accepting.accept(listener, address, protocol));
         }
     }
 }

@@ -6,6 +6,7 @@ use std::iter::once;
 use std::net::IpAddr;
 
 use crate::catalogue::errors::text;
+use crate::observe::replies::{record, word};
 use quorate_base::slot::SLOTS;
 use quorate_base::{Millis, NodeId, Reply};
 use quorate_cluster::{ShownNode, Topology};
@@ -16,14 +17,6 @@ pub(crate) struct Shown {
     pub cluster: u128,
     pub me: NodeId,
     pub topology: Topology,
-}
-
-fn field(name: &'static str, value: Reply) -> (Reply, Reply) {
-    (Reply::bulk(name), value)
-}
-
-fn word(text: &str) -> Reply {
-    Reply::bulk(text.to_owned())
 }
 
 impl Shown {
@@ -86,10 +79,7 @@ impl Shown {
             let slots = slots.map(|slot| Reply::Int(slot.into())).collect();
             let nodes = once(master).chain(self.topology.replicas(master.id));
             let nodes = nodes.map(|node| self.details(node)).collect();
-            Reply::Map(vec![
-                field("slots", Reply::Array(slots)),
-                field("nodes", Reply::Array(nodes)),
-            ])
+            record([("slots", Reply::Array(slots)), ("nodes", Reply::Array(nodes))])
         };
         Reply::Array(self.masters().map(shard).collect())
     }
@@ -97,13 +87,13 @@ impl Shown {
     /// A node in `CLUSTER SHARDS`.
     fn details(&self, node: &ShownNode) -> Reply {
         let mut fields = vec![
-            field("id", Reply::bulk(self.id(node.id))),
-            field("port", Reply::Int(node.port.into())),
-            field("ip", word(&node.host)),
-            field("endpoint", word(&node.host)),
+            ("id", Reply::bulk(self.id(node.id))),
+            ("port", Reply::Int(node.port.into())),
+            ("ip", word(&node.host)),
+            ("endpoint", word(&node.host)),
         ];
         if !node.host.is_empty() && node.host.parse::<IpAddr>().is_err() {
-            fields.push(field("hostname", word(&node.host)));
+            fields.push(("hostname", word(&node.host)));
         }
         let role = if node.master.is_some() {
             "replica"
@@ -112,11 +102,11 @@ impl Shown {
         };
         let health = if node.is_usable { "online" } else { "fail" };
         fields.extend([
-            field("role", Reply::bulk(role)),
-            field("replication-offset", Reply::Int(0)),
-            field("health", Reply::bulk(health)),
+            ("role", Reply::bulk(role)),
+            ("replication-offset", Reply::Int(0)),
+            ("health", Reply::bulk(health)),
         ]);
-        Reply::Map(fields)
+        record(fields)
     }
 
     /// `CLUSTER NODES`.
@@ -178,13 +168,13 @@ impl Shown {
         let linked = others.filter(|node| node.is_usable && node.id != self.me);
         let since = i64::try_from(started_at).unwrap_or(i64::MAX);
         let link = |node: &ShownNode, direction: &'static str| {
-            Reply::Map(vec![
-                field("direction", Reply::bulk(direction)),
-                field("node", Reply::bulk(self.id(node.id))),
-                field("create-time", Reply::Int(since)),
-                field("events", Reply::bulk("r")),
-                field("send-buffer-allocated", Reply::Int(0)),
-                field("send-buffer-used", Reply::Int(0)),
+            record([
+                ("direction", Reply::bulk(direction)),
+                ("node", Reply::bulk(self.id(node.id))),
+                ("create-time", Reply::Int(since)),
+                ("events", Reply::bulk("r")),
+                ("send-buffer-allocated", Reply::Int(0)),
+                ("send-buffer-used", Reply::Int(0)),
             ])
         };
         let both = linked.flat_map(|node| [link(node, "to"), link(node, "from")]);

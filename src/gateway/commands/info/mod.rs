@@ -12,9 +12,10 @@ use std::fmt::Write;
 use bytes::Bytes;
 use futures::future::OptionFuture;
 
+use super::server::ServerCall;
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::{Node, Size, Topology, status};
+use quorate_cluster::{Node, Size, Topology, map, status};
 use quorate_machine::feed::Description;
 
 type Line = (String, String);
@@ -98,15 +99,10 @@ impl Section {
     }
 }
 
-/// `INFO [section …]`. Clients in cluster mode give the cluster as they see it.
-pub(crate) async fn info(
-    node: &Node,
-    shared: &Shared,
-    database: u16,
-    wanted: &[Bytes],
-    topology: Option<&Topology>,
-    proxy: Option<&str>,
-) -> Reply {
+/// `INFO [section …]`.
+pub(crate) async fn info(call: ServerCall<'_>) -> Reply {
+    let (node, wanted) = (call.node, call.args);
+    let topology = call.in_cluster_mode.then(|| map::topology(node));
     let sections = SECTIONS.iter().filter(|section| section.is_wanted(wanted));
     let sections: Vec<&Section> = sections.collect();
     let has = |name| sections.iter().any(|section| section.name == name);
@@ -116,12 +112,12 @@ pub(crate) async fn info(
     let (sizes, stream) = tokio::join!(sizes, stream);
     let source = Source {
         node,
-        shared,
-        database,
+        shared: call.shared,
+        database: call.database,
         sizes,
         stream: stream.flatten(),
-        topology,
-        proxy,
+        topology: topology.as_ref(),
+        proxy: call.proxy,
     };
     let mut text = String::new();
     for section in sections {

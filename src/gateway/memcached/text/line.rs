@@ -28,13 +28,8 @@ pub(crate) fn parse(line: &Bytes) -> Start {
     let request = match name.as_ref() {
         b"get" | b"gets" => get(args, name.ends_with(b"s")),
         b"gat" | b"gats" => gat(args, name.ends_with(b"s")),
-        b"set" | b"cas" => {
-            return if name == "cas" {
-                compared(args)
-            } else {
-                store(Mode::Set)
-            };
-        }
+        b"cas" => return compared(args).unwrap_or_else(Start::Request),
+        b"set" => return store(Mode::Set),
         b"add" => return store(Mode::Add),
         b"replace" => return store(Mode::Replace),
         b"append" => return store(Mode::Append),
@@ -119,15 +114,12 @@ fn stored(mode: Mode, args: &[Bytes]) -> Result<Start, Request> {
     Ok(Head { quiet, ..head }.start())
 }
 
-fn compared(args: &[Bytes]) -> Start {
-    let parsed = maybe_quiet(args, 5).and_then(|(args, quiet)| {
-        let head = number(&args[4])
-            .ok_or_else(bad_format)
-            .and_then(|cas| head(Mode::Set, &args[..4], Some(cas)));
-        let head = head.map_err(|refused| refused.quiet(quiet))?;
-        Ok(Head { quiet, ..head }.start())
-    });
-    parsed.unwrap_or_else(Start::Request)
+fn compared(args: &[Bytes]) -> Result<Start, Request> {
+    let (args, quiet) = maybe_quiet(args, 5)?;
+    let cas = number(&args[4]).ok_or_else(bad_format);
+    let head = cas.and_then(|cas| head(Mode::Set, &args[..4], Some(cas)));
+    let head = head.map_err(|refused| refused.quiet(quiet))?;
+    Ok(Head { quiet, ..head }.start())
 }
 
 /// Parses `key flags exptime length`.
