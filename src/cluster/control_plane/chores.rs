@@ -69,23 +69,14 @@ impl Busy {
 pub(crate) type IsPaused = Box<dyn Fn() -> bool + Send + Sync>;
 
 pub(crate) struct Chores {
-    router: Router,
-    stopping: Arc<AtomicBool>,
-    executor: Arc<Executor>,
+    pub router: Router,
+    pub stopping: Arc<AtomicBool>,
+    pub executor: Arc<Executor>,
     /// Set when the node begins to serve clients.
     pub is_paused: OnceLock<IsPaused>,
 }
 
 impl Chores {
-    pub(crate) fn new(router: Router, stopping: Arc<AtomicBool>, executor: Arc<Executor>) -> Chores {
-        Chores {
-            is_paused: OnceLock::default(),
-            router,
-            stopping,
-            executor,
-        }
-    }
-
     /// Runs until the node stops.
     pub(crate) async fn do_chores(self: Arc<Self>) {
         let (mut busy, mut running) = (Busy::default(), FuturesUnordered::new());

@@ -10,7 +10,6 @@ use crate::control_plane::chores::Chores;
 use crate::control_plane::feeds::Feeds;
 use crate::control_plane::feeds::context::MergeContext;
 use crate::control_plane::feeds::keeper::Keeper;
-use crate::control_plane::feeds::pages::Pages;
 use crate::control_plane::metadata::settings::ClusterSettings;
 use crate::control_plane::metadata::users::ClusterUsers;
 use crate::control_plane::placement::handover::Leaving;
@@ -408,11 +407,12 @@ fn services(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching) -> Servic
         router: router.clone(),
         planner: Arc::clone(&basics.planner),
     });
-    let chores = Arc::new(Chores::new(
-        router.clone(),
-        Arc::clone(wiring.stopping),
-        Arc::clone(&batching.executor),
-    ));
+    let chores = Arc::new(Chores {
+        router: router.clone(),
+        stopping: Arc::clone(wiring.stopping),
+        executor: Arc::clone(&batching.executor),
+        is_paused: OnceLock::new(),
+    });
     let cluster_users = Arc::new(ClusterUsers {
         router: router.clone(),
         users: state.users.clone(),
@@ -457,9 +457,6 @@ fn feeding(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching, services: 
         executor: Arc::clone(&batching.executor),
         cluster_users: Arc::clone(&services.cluster_users),
     });
-    let pages = Arc::new(Pages {
-        router: router.clone(),
-    });
     let context = Arc::new(MergeContext {
         router: router.clone(),
         settings: state.settings.clone(),
@@ -467,13 +464,9 @@ fn feeding(wiring: &Wiring<'_>, basics: &Basics, batching: &Batching, services: 
         time: Arc::clone(&basics.time),
         copier: Arc::clone(&services.copier),
         feeds: Arc::clone(&feeds),
-        pages: Arc::clone(&pages),
     });
     let keeper = Arc::new(Keeper {
-        router: router.clone(),
         stopping: Arc::clone(wiring.stopping),
-        feeds: Arc::clone(&feeds),
-        pages: Arc::clone(&pages),
         context,
     });
     Feeding { feeds, keeper }

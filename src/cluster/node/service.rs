@@ -185,7 +185,10 @@ impl NodeState {
             PeerRequest::Inspect(only) => self.inspect(&group, only),
             PeerRequest::Time => done(PeerReply::Time(group.now())),
             PeerRequest::ImportMark => done(PeerReply::ImportMark(standby::mark_in(&group))),
-            PeerRequest::Size => done(size(&group)),
+            PeerRequest::Size | PeerRequest::Load | PeerRequest::Moving if !group.is_leader() => {
+                done(not_leader(&group))
+            }
+            PeerRequest::Size => done(PeerReply::Sizes(sizes_in(&group))),
             PeerRequest::Load => done(self.load(&group, router)),
             PeerRequest::SlotLoads => Box::pin(slot_loads(group, router).map(reply_of)),
             PeerRequest::Replicas { least, timeout_ms } => {
@@ -205,7 +208,7 @@ impl NodeState {
             PeerRequest::Captured { feed, from } => Box::pin(captured(group, feed, from)),
             PeerRequest::Holdings => Box::pin(holdings(group).map(reply_of)),
             PeerRequest::WhyLeading => done(PeerReply::WhyLeading(self.why_leading.of(group.id()))),
-            PeerRequest::Moving => done(self.moving(&group)),
+            PeerRequest::Moving => done(PeerReply::Moving(self.moves.of(group.id()))),
             PeerRequest::Admit(new) => Box::pin(admit(router, group, new, self.grows_replicas)),
             PeerRequest::Readmit(emptied) => Box::pin(readmit(router, group, emptied)),
             request => self.let_wait(group, request),
@@ -305,19 +308,8 @@ impl NodeState {
         })
     }
 
-    /// How far a group is with the change of its replicas, if its leader is here.
-    fn moving(&self, group: &Group) -> PeerReply {
-        if !group.is_leader() {
-            return PeerReply::Failed(Failure::NotLeader(group.leader().0));
-        }
-        PeerReply::Moving(self.moves.of(group.id()))
-    }
-
     /// What a shard's leader tells about the shard.
     fn load(&self, group: &Group, router: &Router) -> PeerReply {
-        if !group.is_leader() {
-            return PeerReply::Failed(Failure::NotLeader(group.leader().0));
-        }
         let size = group.peek(|machine| {
             let keyspace = machine.as_shard()?.keyspace();
             Some((keyspace.len() as u64, keyspace.bytes()))
@@ -355,7 +347,7 @@ impl NodeState {
             return self.drivers.ask(group, inspect);
         }
         if !group.is_leader() {
-            return done(PeerReply::Failed(Failure::NotLeader(group.leader().0)));
+            return done(not_leader(group));
         }
         let listing = group.peek(|machine| machine.as_shard().map(|shard| shard.listed(group.id(), only)));
         done(PeerReply::Listing(listing.unwrap_or_default()))
@@ -364,6 +356,10 @@ impl NodeState {
 
 fn done(reply: PeerReply) -> BoxFuture<'static, PeerReply> {
     Box::pin(ready(reply))
+}
+
+fn not_leader(group: &Group) -> PeerReply {
+    PeerReply::Failed(Failure::NotLeader(group.leader().0))
 }
 
 /// The program of this node.
@@ -431,7 +427,7 @@ async fn captured(group: Group, feed: u64, from: u64) -> PeerReply {
     loop {
         applied.mark_unchanged();
         if !group.is_leader() {
-            return PeerReply::Failed(Failure::NotLeader(group.leader().0));
+            return not_leader(&group);
         }
         let page = group.peek(|machine| machine.as_shard().map(|shard| shard.captured(feed, from)));
         let page = page.unwrap_or_default();
@@ -440,14 +436,6 @@ async fn captured(group: Group, feed: u64, from: u64) -> PeerReply {
         }
         is_last = !matches!(timeout_at(until, applied.changed()).await, Ok(Ok(())));
     }
-}
-
-/// The size of a shard, if its leader is here.
-fn size(group: &Group) -> PeerReply {
-    if !group.is_leader() {
-        return PeerReply::Failed(Failure::NotLeader(group.leader().0));
-    }
-    PeerReply::Sizes(sizes_in(group))
 }
 
 /// The bytes and writes of a shard's slots. Another thread counts the bytes, in a copy.

@@ -9,10 +9,8 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::context::MergeContext;
-use super::pages::Pages;
-use super::{Feeds, merging};
+use super::merging;
 use crate::rpc::agreed::HOME;
-use crate::rpc::router::Router;
 use quorate_base::{GroupId, Result};
 use quorate_host::until_beat;
 use quorate_machine::feed::{FeedStep, Filter};
@@ -43,10 +41,7 @@ fn captured_for(shard: &Shard) -> Vec<Filter> {
 }
 
 pub(crate) struct Keeper {
-    pub router: Router,
     pub stopping: Arc<AtomicBool>,
-    pub feeds: Arc<Feeds>,
-    pub pages: Arc<Pages>,
     pub context: Arc<MergeContext>,
 }
 
@@ -57,7 +52,7 @@ impl Keeper {
         let mut mergers: BTreeMap<(GroupId, u64), JoinHandle<()>> = BTreeMap::new();
         while !self.stopping.load(Ordering::Relaxed) {
             let mut before = std::mem::take(&mut mergers);
-            for group in self.router.groups() {
+            for group in self.context.router.groups() {
                 for filter in led(&group, to_merge) {
                     let place = (group.id(), filter.id);
                     let running = before.remove(&place).filter(|task| !task.is_finished());
@@ -81,23 +76,24 @@ impl Keeper {
     }
 
     async fn sweep_feeds_once(&self) -> Result<()> {
+        let MergeContext { router, feeds, .. } = &*self.context;
         let mut queues: BTreeMap<u64, (Filter, Vec<GroupId>)> = BTreeMap::new();
-        for group in self.router.groups() {
+        for group in router.groups() {
             for filter in led(&group, captured_for) {
                 let (_, groups) = queues.entry(filter.id).or_insert((filter, Vec::new()));
                 groups.push(group.id());
             }
         }
         for (filter, groups) in queues.into_values() {
-            let found = self.feeds.find_feed(&filter).await?;
+            let found = feeds.find_feed(&filter).await?;
             if found.is_none_or(|found| found.feed.progress.ended.is_some()) {
                 for group in groups {
-                    self.pages.step_feeds(group, FeedStep::Stop(filter.id)).await?;
+                    self.context.step_feeds(group, FeedStep::Stop(filter.id)).await?;
                 }
             }
         }
-        if self.router.group(HOME).is_some_and(|home| home.is_leader()) {
-            self.feeds.forget_dropped_feeds().await?;
+        if router.group(HOME).is_some_and(|home| home.is_leader()) {
+            feeds.forget_dropped_feeds().await?;
         }
         Ok(())
     }

@@ -182,7 +182,7 @@ impl Merging {
                 self.merger.next_of(shard),
             );
             self.awaited.push(spawn(async move {
-                let page = context.pages.await_page(shard, feed, from).await;
+                let page = context.await_page(shard, feed, from).await;
                 if page.is_err() {
                     sleep(TICK).await;
                 }
@@ -250,11 +250,7 @@ impl Merging {
         // The ring comes first: all its shards are among the groups of the same map or a later one.
         let (ring, shards): (_, Vec<u16>) = (context.planner.ring(), self.shards().collect());
         let mut survey = self.merger.begin_survey();
-        let read = |&shard: &u16| {
-            context
-                .pages
-                .read_page(shard, filter.id, self.merger.next_of(shard))
-        };
+        let read = |&shard: &u16| context.read_page(shard, filter.id, self.merger.next_of(shard));
         let pages = try_join_all(shards.iter().map(read)).await?;
         let (mut lacking, mut has_all_slots) = (Vec::new(), true);
         for (shard, page) in shards.into_iter().zip(pages) {
@@ -265,13 +261,12 @@ impl Merging {
             self.add(shard, page);
             while self.merger.next_of(shard) < end && !self.merger.has_ended() {
                 let page = context
-                    .pages
                     .read_page(shard, filter.id, self.merger.next_of(shard))
                     .await?;
                 self.add(shard, page);
             }
         }
-        let start = |shard| context.pages.step_feeds(shard, FeedStep::Start(filter.clone()));
+        let start = |shard| context.step_feeds(shard, FeedStep::Start(filter.clone()));
         try_join_all(lacking.into_iter().map(start)).await?;
         if !has_all_slots {
             // A shard that this node doesn't know yet may have a part of a transaction.
@@ -360,7 +355,7 @@ impl Merging {
 }
 
 async fn trim(context: Arc<MergeContext>, shard: GroupId, step: FeedStep) {
-    if let Err(error) = context.pages.step_feeds(shard, step).await {
+    if let Err(error) = context.step_feeds(shard, step).await {
         tracing::debug!("{shard} keeps merged changes for now: {error}");
     }
 }

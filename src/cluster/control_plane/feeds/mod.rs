@@ -10,7 +10,6 @@
 pub(crate) mod context;
 pub(crate) mod keeper;
 mod merging;
-pub(crate) mod pages;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -132,10 +131,7 @@ impl Feeds {
     /// `None` if this feed is gone. Always asks its shard: the filter proves that the cluster has feeds, also to a restarted node that
     /// hasn't heard the agreed rules yet.
     pub(crate) async fn find_feed(&self, filter: &Filter) -> Result<Option<Description>> {
-        let found = described(
-            self.on_feed(&Context::default(), &filter.key, FeedCommand::Describe, None)
-                .await?,
-        )?;
+        let found = self.describe_feed(&filter.key).await?;
         Ok(found.filter(|found| found.feed.filter.id == filter.id))
     }
 

@@ -28,11 +28,9 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::{Body, Digest, Request};
-use quorate_raft::{Group, Groups};
+use quorate_raft::Group;
 
 pub(crate) struct Digests {
-    pub me: NodeId,
-    pub groups: Arc<Groups>,
     pub router: Router,
     /// Time between two digests of a group that changes.
     pub every: Duration,
@@ -95,7 +93,7 @@ impl Digests {
         let mut watched: BTreeMap<GroupId, Watched> = BTreeMap::new();
         while !self.stopping.load(Ordering::Relaxed) {
             tick.tick().await;
-            let groups = self.groups.all();
+            let groups = self.router.groups();
             for group in &groups {
                 self.ask_for_digests(group, watched.entry(group.id()).or_default());
             }
@@ -129,20 +127,12 @@ impl Digests {
 
     async fn compare(&self, group: &Group, index: u64, mine: Digest) -> (Group, u64, Verdict) {
         let limit = Instant::now() + self.every / 2;
-        let (request, id) = (PeerRequest::Digest(index), group.id());
-        let others = group.members().into_iter().filter(|&node| node != self.me);
-        let asked = others.map(|node| {
-            let request = &request;
-            async move {
-                let reply = self.router.ask_member(node, id, request, limit).await;
-                (
-                    node,
-                    if let Some(PeerReply::Digest(digest)) = reply {
-                        digest
-                    } else {
-                        None
-                    },
-                )
+        let (request, me) = (&PeerRequest::Digest(index), self.router.me());
+        let others = group.members().into_iter().filter(|&node| node != me);
+        let asked = others.map(|node| async move {
+            match self.router.ask_member(node, group.id(), request, limit).await {
+                Some(PeerReply::Digest(digest)) => (node, digest),
+                _ => (node, None),
             }
         });
         (group.clone(), index, judge(mine, &join_all(asked).await))

@@ -21,7 +21,7 @@ use crate::settings::Settings;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
 use quorate_machine::{Body, Machine, Request};
-use quorate_raft::{Group, Groups, Links};
+use quorate_raft::{Group, Groups};
 use quorate_txn::sequencer::Holder;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -33,9 +33,7 @@ const SWEEP_REST: u32 = 2;
 const TIDY_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Housekeeping {
-    pub me: NodeId,
     pub groups: Arc<Groups>,
-    pub links: Links,
     pub blocked_clients: BlockedClients,
     pub sources: Sources,
     pub memory: Memory,
@@ -66,11 +64,11 @@ impl Housekeeping {
             let groups = self.groups.all();
             self.cut_snapshot(&groups, &mut cut, &mut filling);
             self.tidy_snapshots(&mut tidied);
-            let linked = self.links.connected();
-            let here = |node| node == self.me || linked.contains(&node);
+            let linked = self.router.linked();
+            let here = |node| node == self.router.me() || linked.contains(&node);
             self.blocked_clients.tidy(&self.groups, here);
             self.sources.tidy(&self.router);
-            self.memory.tend(&groups, &linked, self.me, &self.router);
+            self.memory.tend(&groups, &linked, self.router.me(), &self.router);
             for group in &groups {
                 group.end_turns(|holder| matches!(holder, Holder::Waiter { node, .. } if !here(node)));
                 // This sends the heartbeats of sleeping leaders.
@@ -102,7 +100,7 @@ impl Housekeeping {
     /// Bytes of log to keep behind a group's snapshot, so that a follower that is slightly behind doesn't need the
     /// snapshot. No follower is behind while the group sleeps and all its nodes are linked.
     fn kept(&self, group: &Group, linked: &[NodeId]) -> usize {
-        let here = |node: &NodeId| *node == self.me || linked.contains(node);
+        let here = |node: &NodeId| *node == self.router.me() || linked.contains(node);
         let replicas = self.router.map().replicas(group.id());
         if self.groups.room().own().refuses {
             return 0;

@@ -8,16 +8,15 @@ use tokio::time::Instant;
 
 use crate::data_plane::executor::context::Context;
 use crate::node::Node;
+use crate::rpc::agreed::HOME;
 use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::About;
-use quorate_base::{Error, GroupId, NodeId, Result};
+use quorate_base::{Error, NodeId, Result};
 use quorate_machine::map::{ClusterMap, MapChange, Member};
 use quorate_machine::{Body, Response};
 use quorate_ring::planner;
 
-/// The group that stores the map.
-const HOME: GroupId = GroupId::Coordinator(0);
 /// Time for the nodes and leaders to answer. Short, so that those that are gone don't hold up the list.
 pub(super) const ANSWER: Duration = Duration::from_secs(1);
 
@@ -65,14 +64,6 @@ pub async fn change_map(node: &Node, context: &Context, change: MapChange) -> Re
         Response::MapRefused(why) => Err(Error::Invalid(why.to_string())),
         other => Err(unexpected(&PeerReply::Response(other))),
     }
-}
-
-/// Changes how many replicas each group is to have.
-///
-/// # Errors
-/// As for [`change_map`].
-pub async fn set_replicas(node: &Node, context: &Context, replicas: u16) -> Result<()> {
-    change_map(node, context, MapChange::Replicas(replicas)).await
 }
 
 /// All nodes of the cluster, in the order of their ids.
@@ -171,6 +162,7 @@ fn rows(map: &ClusterMap, answers: Vec<Option<Box<About>>>) -> Vec<NodeRow> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use quorate_base::GroupId;
 
     /// Nodes 1 to 4, of which 4 has no replicas.
     fn map() -> ClusterMap {

@@ -8,9 +8,8 @@ use tokio::time::Instant;
 
 use crate::rpc::messages::PeerRequest;
 use crate::rpc::router::Router;
-use quorate_base::NodeId;
 use quorate_host::{blocking, until_beat};
-use quorate_raft::{DiskLevel, Group, Groups, Links};
+use quorate_raft::{DiskLevel, Group, Groups};
 use quorate_storage::Journal;
 
 const LOOK_EVERY: Duration = Duration::from_millis(100);
@@ -19,9 +18,7 @@ const TELL_EVERY: Duration = Duration::from_millis(500);
 const MIB: u64 = 1 << 20;
 
 pub(crate) struct DiskWatch {
-    pub me: NodeId,
     pub groups: Arc<Groups>,
-    pub links: Links,
     pub router: Router,
     pub journal: Journal,
 }
@@ -46,11 +43,11 @@ impl DiskWatch {
                     continue;
                 }
             };
-            let away = self.links.missing().iter().map(|missing| missing.node).collect();
+            let away = self.router.missing().iter().map(|missing| missing.node).collect();
             self.groups.room().set_away(away);
             let snapshot = snapshots_need(&self.groups.all());
             let ready = self.journal.ready_bytes();
-            let level = self.groups.room().look(self.me, space, snapshot, ready);
+            let level = self.groups.room().look(self.router.me(), space, snapshot, ready);
             let changed = level.refuses != before.refuses;
             if changed {
                 say(level);
@@ -71,8 +68,8 @@ impl DiskWatch {
     }
 
     fn tell(&self, level: DiskLevel) {
-        for node in self.links.connected() {
-            let (router, me) = (self.router.clone(), self.me);
+        for node in self.router.linked() {
+            let (router, me) = (self.router.clone(), self.router.me());
             quorate_host::spawn(async move {
                 let request = PeerRequest::Disk { node: me, level };
                 let until = Instant::now() + TELL_EVERY;

@@ -332,9 +332,7 @@ fn watch_disk_and_health(node: &Node, journal: Journal) {
     };
     health.start();
     let disk = DiskWatch {
-        me: inner.id,
         groups: Arc::clone(&inner.groups),
-        links: inner.links.clone(),
         router: inner.router.clone(),
         journal,
     };

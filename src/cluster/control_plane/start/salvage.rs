@@ -185,8 +185,7 @@ async fn keep_last_entries(store: &Store, journal: &Journal) -> io::Result<()> {
 
 /// Gives the cluster another id. It is the same on all nodes that are left, and after a repetition, also with more lost nodes.
 fn rename(store: &Store, identity: Identity, lost: &BTreeSet<NodeId>) -> io::Result<()> {
-    let begun: Option<(u128, BTreeSet<NodeId>)> = read(store, BEGUN)?;
-    let before = begun.map_or(identity.cluster_id, |(before, _)| before);
+    let before = Pending::former_id(store)?.unwrap_or(identity.cluster_id);
     let record = codec::encode(&(before, lost)).map_err(io::Error::other)?;
     store.keep(BEGUN, &record)?;
     let now = id_without(before, lost);

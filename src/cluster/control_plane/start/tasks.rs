@@ -17,6 +17,7 @@ use super::{MAP, claimed, duplicate_process, halting, inheriting, join, volumes}
 use crate::control_plane::cluster_version::bootstrap;
 use crate::control_plane::local_replicas::digests::Digests;
 use crate::control_plane::local_replicas::housekeeping::Housekeeping;
+use crate::control_plane::local_replicas::scrubber;
 use crate::control_plane::membership::claims::Claiming;
 use crate::control_plane::membership::remembered::{Phase, last_users, with_store};
 use crate::control_plane::placement::leaders::steering::Steering;
@@ -254,9 +255,7 @@ pub(super) fn measure_load(node: &Node, busy_time: BusyTime) {
 fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
     let inner = &node.inner;
     let housekeeping = Housekeeping {
-        me: inner.id,
         groups: Arc::clone(&inner.groups),
-        links: inner.links.clone(),
         blocked_clients: inner.node_state.blocked_clients.clone(),
         sources: inner.node_state.sources.clone(),
         memory: inner.node_state.memory.clone(),
@@ -283,8 +282,6 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
 fn start_checks(node: &Node, replicas: &Replicas) {
     let inner = &node.inner;
     let digests = Digests {
-        me: inner.id,
-        groups: Arc::clone(&inner.groups),
         router: inner.router.clone(),
         every: Duration::from_millis(inner.config.timeouts.digest_ms),
         stopping: Arc::clone(&inner.stopping),
@@ -292,10 +289,7 @@ fn start_checks(node: &Node, replicas: &Replicas) {
     quorate_host::spawn(digests.run());
     if inner.config.timeouts.scrub_ms > 0 {
         let every = Duration::from_millis(inner.config.timeouts.scrub_ms);
-        quorate_host::spawn(crate::control_plane::local_replicas::scrubber::run(
-            Arc::clone(&inner.groups),
-            replicas.journal.files().clone(),
-            every,
-        ));
+        let files = replicas.journal.files().clone();
+        quorate_host::spawn(scrubber::run(Arc::clone(&inner.groups), files, every));
     }
 }
