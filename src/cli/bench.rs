@@ -22,7 +22,7 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit};
 
 /// Options of `quorate bench`.
 #[derive(Debug, Args)]
@@ -142,25 +142,16 @@ const WARM_UP: Duration = Duration::from_secs(1);
 const SILENCE: Duration = Duration::from_secs(15);
 
 /// Runs the tests. Exit code 1 if a server can't be reached or returned an error.
-pub fn run(options: &BenchOptions) -> ExitCode {
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let mut nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes.for_application(),
-        Err(code) => return code,
-    };
+pub fn run(options: &BenchOptions) -> Exit {
+    let runtime = crate::cli::runtime()?;
+    let mut nodes = options.nodes.nodes()?.for_application();
     if options.nodes.is_default() {
         nodes.addresses.truncate(1);
     }
     for address in &nodes.addresses {
         let mut one = nodes.clone();
         one.addresses = vec![address.clone()];
-        if let Err(why) = runtime.block_on(options.nodes.reach(&one)) {
-            out::error(why);
-            return ExitCode::FAILURE;
-        }
+        runtime.block_on(options.nodes.reach(&one))?;
     }
     let mut failed = false;
     if !options.json {
@@ -176,7 +167,7 @@ pub fn run(options: &BenchOptions) -> ExitCode {
                 failed |= outcome.errors > 0;
                 failed |= !report(options, work, &outcome, took);
                 if took.as_secs() < options.seconds {
-                    return ExitCode::from(INTERRUPTED);
+                    return Ok(ExitCode::from(INTERRUPTED));
                 }
             }
             Err(why) => {
@@ -185,11 +176,7 @@ pub fn run(options: &BenchOptions) -> ExitCode {
             }
         }
     }
-    if failed {
-        ExitCode::FAILURE
-    } else {
-        ExitCode::SUCCESS
-    }
+    Ok(ExitCode::from(u8::from(failed)))
 }
 
 /// Prints the result of a test. Returns false if that fails.

@@ -3,14 +3,14 @@
 use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 
 use clap::Args;
 use quorate::config::TlsSection;
 use quorate::host::system_clock;
 use quorate::host::tls::{Authority, Issued, hosts_in};
 
-use super::out;
+use super::out::{self, Exit};
+use super::source::bare;
 
 /// Directory for the files, beside the config file.
 pub const DIR: &str = "tls";
@@ -36,22 +36,11 @@ pub struct CertificateOptions {
 /// Names and contents of files.
 type Files = Vec<(String, String)>;
 
-pub fn run(options: &CertificateOptions) -> ExitCode {
-    match issue(options) {
-        Ok(()) => {
-            let file = options.dir.join(&options.name);
-            let file = file.display();
-            if out::print(&format!("Wrote {file}.pem and {file}.key.\n")) {
-                ExitCode::SUCCESS
-            } else {
-                ExitCode::FAILURE
-            }
-        }
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+pub fn run(options: &CertificateOptions) -> Exit {
+    issue(options)?;
+    let file = options.dir.join(&options.name);
+    let file = file.display();
+    Ok(out::finish(&format!("Wrote {file}.pem and {file}.key.\n"), 0))
 }
 
 fn issue(options: &CertificateOptions) -> Result<(), String> {
@@ -127,9 +116,7 @@ pub fn for_cluster(hosts: &[String], count: usize) -> Result<Files, String> {
     ];
     for node in 0..count {
         let name = format!("node-{}", node + 1);
-        let host = hosts
-            .get(node)
-            .map(|host| host.trim_start_matches('[').trim_end_matches(']'));
+        let host = hosts.get(node).map(|host| bare(host));
         let issued = authority.for_node(&name, host.as_slice(), &shared, now)?;
         all.extend(files(&name, issued));
     }

@@ -2,26 +2,22 @@
 
 use std::ffi::OsStr;
 use std::fs::{self, File};
-use std::future::pending;
 use std::io::{self, IsTerminal, Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use clap::Args;
-use indicatif::ProgressBar;
 use quorate::config::url_scheme;
 use quorate::machine::rdb::file::{FEED_FACT, facts};
-use quorate::machine::rdb::trailer;
 use tempfile::NamedTempFile;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::signal::unix::{SignalKind, signal};
-use tokio::time::timeout;
+use tokio::io::AsyncWriteExt;
 
 use super::backup::manifest::{self, FeedPosition};
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit, wrong};
+use super::rdb_transfer::receive;
+use super::signals::unless_interrupted;
 
 /// Options of `quorate export`.
 #[derive(Debug, Args)]
@@ -34,65 +30,22 @@ pub struct ExportOptions {
 }
 
 const REQUEST: &[u8] = b"REPLCONF capa eof rdb-only 1\r\nSYNC\r\n";
-/// What a node writes in front of the mark that will follow the data.
-const MARKED: &str = "$EOF:";
-const MARK_BYTES: usize = 40;
-const CHECKSUM_BYTES: usize = 8;
 /// The facts about a file are within so many of its first bytes.
 const FACTS_BYTES: usize = 64 << 10;
-const READ_BYTES: usize = 256 << 10;
-/// A node that sends nothing for this time has failed. It waits up to 30 s for a shard's new leader.
-const SILENCE: Duration = Duration::from_secs(60);
 
 /// Exit code 1 if the export failed, 2 if the file can't be written. Then an older file of this name is still there.
-pub fn run(options: &ExportOptions) -> ExitCode {
+pub fn run(options: &ExportOptions) -> Exit {
     if let Some(scheme) = url_scheme(&options.file) {
-        out::error(format_args!(
+        return Err(wrong(format!(
             "{scheme}: URLs are not supported here. Name a file, or pipe `quorate export -` to another program"
-        ));
-        return ExitCode::from(2);
+        )));
     }
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let target = match Target::open(&options.file) {
-        Ok(target) => target,
-        Err(why) => {
-            out::error(format_args!("{}: {why}", options.file.display()));
-            return ExitCode::from(2);
-        }
-    };
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let exported = runtime.block_on(async {
-        tokio::select! {
-            exported = export(options, &nodes, target) => exported,
-            () = interrupted() => Err("interrupted".into()),
-        }
-    });
-    match exported {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
-}
-
-/// Waits for SIGINT or SIGTERM, so that an unfinished file can be removed.
-pub async fn interrupted() {
-    let (Ok(mut interrupt), Ok(mut terminate)) =
-        (signal(SignalKind::interrupt()), signal(SignalKind::terminate()))
-    else {
-        return pending().await;
-    };
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-    }
+    let runtime = crate::cli::runtime()?;
+    let target =
+        Target::open(&options.file).map_err(|why| wrong(format!("{}: {why}", options.file.display())))?;
+    let nodes = options.nodes.nodes()?;
+    runtime.block_on(unless_interrupted(export(options, &nodes, target)))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> Result<(), String> {
@@ -132,71 +85,6 @@ async fn export(options: &ExportOptions, nodes: &Nodes, mut target: Target) -> R
     // The file is complete, even if this line can't be printed.
     let _ = out::print(&told);
     Ok(())
-}
-
-/// Reads a node's answers to [`REQUEST`], and passes the data on, after which its checksum is known to be right.
-///
-/// # Errors
-/// Text for the user.
-pub async fn receive(
-    from: &mut (impl AsyncRead + Unpin),
-    mut to: impl AsyncFnMut(Bytes) -> io::Result<()>,
-    bar: &ProgressBar,
-) -> Result<(), String> {
-    let mut input = BytesMut::new();
-    line(from, &mut input).await?;
-    let begin = line(from, &mut input).await?;
-    let mark = begin.strip_prefix(MARKED).filter(|mark| mark.len() == MARK_BYTES);
-    let mark = mark.ok_or("unexpected reply to SYNC; is this a Quorate node?")?;
-    let mut sum = 0;
-    let unwritten = |e: io::Error| format!("cannot write: {e}");
-    while !input.ends_with(mark.as_bytes()) {
-        // The last bytes received may belong to the checksum and the mark.
-        let ready = input.len().saturating_sub(CHECKSUM_BYTES + MARK_BYTES);
-        let piece = input.split_to(ready).freeze();
-        sum = trailer::checksum(sum, &piece);
-        bar.inc(piece.len() as u64);
-        to(piece).await.map_err(unwritten)?;
-        more(from, &mut input).await?;
-    }
-    input.truncate(input.len() - MARK_BYTES);
-    let (rest, checksum) = input
-        .split_last_chunk::<CHECKSUM_BYTES>()
-        .ok_or("the RDB data is truncated")?;
-    if trailer::checksum(sum, rest) != u64::from_le_bytes(*checksum) {
-        return Err("the RDB data has a bad checksum".into());
-    }
-    bar.inc(input.len() as u64);
-    to(input.freeze()).await.map_err(unwritten)
-}
-
-/// Reads a line that isn't empty.
-async fn line(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> Result<String, String> {
-    loop {
-        while let Some(end) = input.iter().position(|&byte| byte == b'\n') {
-            let line = input.split_to(end + 1);
-            let line = String::from_utf8_lossy(&line).trim().to_owned();
-            if let Some(refused) = line.strip_prefix('-') {
-                return Err(refused.into());
-            }
-            if !line.is_empty() {
-                return Ok(line);
-            }
-        }
-        more(from, input).await?;
-    }
-}
-
-async fn more(from: &mut (impl AsyncRead + Unpin), input: &mut BytesMut) -> Result<(), String> {
-    input.reserve(READ_BYTES);
-    match timeout(SILENCE, from.read_buf(input)).await {
-        Ok(Ok(0)) => {
-            Err("the node closed the connection before the transfer was complete; see its log".into())
-        }
-        Ok(Ok(_)) => Ok(()),
-        Ok(Err(e)) => Err(e.to_string()),
-        Err(_) => Err(format!("timed out: no data received for {} s", SILENCE.as_secs())),
-    }
 }
 
 /// Where the data goes.
@@ -279,14 +167,17 @@ fn is_replaceable(path: &Path) -> io::Result<bool> {
     Ok(head.is_empty() || is_ours && !is_of_backup)
 }
 
-pub fn folder(path: &Path) -> &Path {
+fn folder(path: &Path) -> &Path {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
 
 #[cfg(test)]
 mod tests {
+    use indicatif::ProgressBar;
+
     use super::*;
+    use crate::cli::rdb_transfer::{MARK_BYTES, READ_BYTES};
 
     /// What a node answers, with this data.
     fn answer(data: &[u8]) -> Vec<u8> {

@@ -9,7 +9,7 @@ use quorate::client::{Client, Error, FeedStart, Options};
 use serde_json::Value;
 
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit, Failure};
 use super::reply::{cell, value};
 use super::status::size;
 use super::table::Table;
@@ -98,23 +98,12 @@ fn start(text: &str) -> Result<FeedStart, &'static str> {
 }
 
 /// Exit code 1 if no node answered or the command was refused, 3 if `tail` is behind the feed's retention, 4 if a feed has ended.
-pub fn run(options: &FeedOptions) -> ExitCode {
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes.for_application(),
-        Err(code) => return code,
-    };
+pub fn run(options: &FeedOptions) -> Exit {
+    let runtime = crate::cli::runtime()?;
+    let nodes = options.nodes.nodes()?.for_application();
     runtime.block_on(async {
-        match connect(options, &nodes).await {
-            Ok(client) => execute(options, &client).await.unwrap_or_else(|e| report(&e)),
-            Err(why) => {
-                out::error(why);
-                ExitCode::FAILURE
-            }
-        }
+        let client = connect(options, &nodes).await?;
+        execute(options, &client).await.map_err(failure)
     })
 }
 
@@ -127,19 +116,19 @@ async fn connect(options: &FeedOptions, nodes: &Nodes) -> Result<Client, String>
     }
 }
 
-/// Tells the user of an error, and returns its exit code.
-fn report(error: &Error) -> ExitCode {
-    match error {
-        Error::Invalid(why) => out::error(why),
-        other => out::error(other),
-    }
-    if error.is_feed_gap() {
-        ExitCode::from(GAP)
+fn failure(error: Error) -> Failure {
+    let code = if error.is_feed_gap() {
+        GAP
     } else if error.is_feed_ended() {
-        ExitCode::from(ENDED)
+        ENDED
     } else {
-        ExitCode::FAILURE
-    }
+        1
+    };
+    let why = match error {
+        Error::Invalid(why) => why,
+        other => other.to_string(),
+    };
+    Failure { code, why }
 }
 
 async fn execute(options: &FeedOptions, client: &Client) -> Result<ExitCode, Error> {
@@ -149,13 +138,15 @@ async fn execute(options: &FeedOptions, client: &Client) -> Result<ExitCode, Err
         FeedCommand::Create(create) => {
             let key = create.feed.as_encoded_bytes();
             client.feed_create(key, &create.options()).await?;
-            return Ok(print(&format!("created the feed '{}'\n", create.feed.display())));
+            let done = format!("created the feed '{}'\n", create.feed.display());
+            return Ok(out::finish(&done, 0));
         }
         FeedCommand::Drop { feed } => {
             if !client.feed_drop(feed.as_encoded_bytes()).await? {
                 return Err(missing(feed));
             }
-            return Ok(print(&format!("dropped the feed '{}'\n", feed.display())));
+            let done = format!("dropped the feed '{}'\n", feed.display());
+            return Ok(out::finish(&done, 0));
         }
         FeedCommand::List => value(client.command(&["FEED", "LIST"], false).await?),
         FeedCommand::Info { feed } => {
@@ -172,21 +163,8 @@ async fn execute(options: &FeedOptions, client: &Client) -> Result<ExitCode, Err
         feed => lines(feed),
     };
     let feeds = said.as_array().map_or(std::slice::from_ref(&said), Vec::as_slice);
-    Ok(if !out::print(&text) {
-        ExitCode::FAILURE
-    } else if feeds.iter().any(|feed| feed["state"] == "ended") {
-        ExitCode::from(ENDED)
-    } else {
-        ExitCode::SUCCESS
-    })
-}
-
-fn print(text: &str) -> ExitCode {
-    if out::print(text) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    let has_ended = feeds.iter().any(|feed| feed["state"] == "ended");
+    Ok(out::finish(&text, if has_ended { ENDED } else { 0 }))
 }
 
 impl Create {

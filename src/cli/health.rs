@@ -14,7 +14,7 @@ use quorate::host::tls::Connector;
 use quorate::host::{Network, Stream, Tcp};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::out;
+use super::out::{self, Exit, wrong};
 use super::source::{Role, Source};
 
 /// Time for the node's answer.
@@ -66,34 +66,21 @@ struct Door {
     tls: Option<Connector>,
 }
 
-pub fn run(options: &HealthOptions) -> ExitCode {
-    let door = match Door::find(options) {
-        Ok(door) => door,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
+pub fn run(options: &HealthOptions) -> Exit {
+    let door = Door::find(options).map_err(wrong)?;
+    let runtime = crate::cli::runtime()?;
     let asking = async { tokio::time::timeout(TIMEOUT, door.ask(options.check.route())).await };
     let answer = runtime
         .block_on(asking)
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
     match answer {
-        Ok((is_healthy, text)) if out::print(&text) && is_healthy => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
+        Ok((is_healthy, text)) => Ok(out::finish(&text, u8::from(!is_healthy))),
         // TLS gives this kind when the node refuses the certificate of this side, which only a living one can do.
         Err(e) if matches!(options.check, Check::Live) && e.kind() == io::ErrorKind::InvalidData => {
             out::error(format_args!("warning: {} responds, but {e}", door.address));
-            ExitCode::SUCCESS
+            Ok(ExitCode::SUCCESS)
         }
-        Err(e) => {
-            out::error(format_args!("{}: {e}", door.address));
-            ExitCode::FAILURE
-        }
+        Err(e) => Err(format!("{}: {e}", door.address).into()),
     }
 }
 

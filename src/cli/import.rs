@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate::client::Options;
 use quorate::host::tls::TlsFiles;
 use quorate::import::{self, Check, Existing, Failed, Follow, Job, JobOptions, Server, Show, Target, Unit};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::nodes::{NodeOptions, Nodes};
-use super::{out, user};
+use super::out::{self, Exit, wrong};
+use super::signals::{Signals, ignore_hangups};
+use super::user;
 
 /// The environment variable with the old server's password.
 pub const PASSWORD: &str = "QUORATE_FROM_PASSWORD";
@@ -151,34 +151,19 @@ impl ImportOptions {
     }
 }
 
-pub fn run(options: &ImportOptions) -> ExitCode {
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes.for_application(),
-        Err(code) => return code,
-    };
-    let from = match options.source() {
-        Ok(from) => from,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
-    if options.follow
-        && let Err(code) = super::ignore_hangups()
-    {
-        return code;
+pub fn run(options: &ImportOptions) -> Exit {
+    let nodes = options.nodes.nodes()?.for_application();
+    let from = options.source().map_err(wrong)?;
+    if options.follow {
+        ignore_hangups()?;
     }
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
+    let importing = async |job: &Job<'_>| match &from {
+        Source::Lost => import::promote(job).await,
+        Source::File(file) => import::from_file(file, job).await,
+        Source::Server(server) => import::from_server(server, options.from_master.as_deref(), job).await,
     };
-    match runtime.block_on(Box::pin(import(options, &nodes, &from))) {
-        Ok(code) => code,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+    let importing = Box::pin(carry_out(&options.nodes, &nodes, options.how(), importing));
+    Ok(super::runtime()?.block_on(importing)?)
 }
 
 /// A client for each node that can be used. Each begins with another one.
@@ -186,23 +171,10 @@ async fn target(options: &NodeOptions, nodes: &Nodes) -> Result<Target, String> 
     let mut addresses = options.reach(nodes).await?;
     let mut clients = Vec::new();
     for _ in 0..addresses.len() {
-        let client_options = Options {
-            timeout: TIMEOUT,
-            ..Options::default()
-        };
-        clients.push(nodes.client(&addresses, client_options).await?);
+        clients.push(nodes.client_with_timeout(&addresses, TIMEOUT).await?);
         addresses.rotate_left(1);
     }
     Ok(Target::new(&clients))
-}
-
-async fn import(options: &ImportOptions, nodes: &Nodes, from: &Source<'_>) -> Result<ExitCode, String> {
-    let importing = async |job: &Job<'_>| match from {
-        Source::Lost => import::promote(job).await,
-        Source::File(file) => import::from_file(file, job).await,
-        Source::Server(server) => import::from_server(server, options.from_master.as_deref(), job).await,
-    };
-    Box::pin(carry_out(&options.nodes, nodes, options.how(), importing)).await
 }
 
 /// Carries out an import, shows how far it is, and says what was left out. The user can end it.
@@ -220,15 +192,11 @@ pub async fn carry_out(
     let follows = how.follow == Follow::UntilStopped;
     let job = Job::new(target(options, nodes).await?, how, &progress, stopped);
     let importing = import(&job);
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(|e| e.to_string())?;
-    let mut terminate = signal(SignalKind::terminate()).map_err(|e| e.to_string())?;
+    let mut signals = Signals::listen().map_err(|e| e.to_string())?;
     // The third signal ends the program at once.
-    let signals = async {
+    let three_signals = async {
         for count in 1..=3 {
-            tokio::select! {
-                _ = interrupt.recv() => {}
-                _ = terminate.recv() => {}
-            }
+            signals.next().await;
             // The next step needs the source, which may be lost.
             if follows && count < 3 {
                 progress.say(&format!(
@@ -240,7 +208,7 @@ pub async fn carry_out(
     };
     let outcome = tokio::select! {
         outcome = importing => outcome,
-        () = signals => Err(Failed::Stopped),
+        () = three_signals => Err(Failed::Stopped),
     };
     progress.0.finish_and_clear();
     let left_out = job.left_out();

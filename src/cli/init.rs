@@ -2,12 +2,8 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::fs::OpenOptions;
-use std::io::{self, Write as _};
-use std::net::{IpAddr, SocketAddr};
-use std::os::unix::fs::OpenOptionsExt;
+use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
@@ -17,9 +13,10 @@ use quorate::config::Config;
 use quorate::host::{look_up, random_u64};
 
 use super::map::shards::number_or_auto;
+use super::out::{self, Exit};
 use super::redis_conf::RedisConf;
-use super::source::BASE_PORT;
-use super::{certificate, init_node, out, template};
+use super::source::{BASE_PORT, bare, is_this_machine};
+use super::{certificate, init_node, template};
 
 const FILE: &str = "quorate.toml";
 /// The users of a redis.conf.
@@ -105,26 +102,8 @@ impl Protection {
     }
 }
 
-/// Whether only programs on this machine can reach a host.
-pub fn is_this_machine(host: &str) -> bool {
-    let ip = bare(host).parse::<IpAddr>();
-    ip.map_or(host.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback())
-}
-
-/// A host without the brackets of an IPv6 address.
-fn bare(host: &str) -> &str {
-    host.trim_start_matches('[').trim_end_matches(']')
-}
-
-pub fn run(options: &InitOptions) -> ExitCode {
-    match init(options) {
-        Ok(next) if out::print(&next) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+pub fn run(options: &InitOptions) -> Exit {
+    Ok(out::finish(&init(options)?, 0))
 }
 
 fn init(options: &InitOptions) -> Result<String, String> {
@@ -175,7 +154,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     let mut certificates = Vec::new();
     if protection.by_tls {
         certificates = certificate::for_cluster(hosts, count)?;
-        text = with_tls(&text);
+        text = template::with_tls(&text);
     }
     if is_converted {
         let report;
@@ -195,7 +174,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     let path = dir.join(FILE);
     if let Some(users) = redis.users()?.filter(|_| !path.exists()) {
         let file = std::path::absolute(dir.join(USERS)).map_err(|e| e.to_string())?;
-        write(&file, &users, true)?;
+        template::write(&file, &users, true)?;
         text = template::set(&text, "access", "acl_file", file.display().to_string());
         let _ = writeln!(
             why,
@@ -203,7 +182,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
             file.display()
         );
     }
-    write(&path, &text, protection.by_password || redis.asks_for_login())?;
+    template::write(&path, &text, protection.by_password || redis.asks_for_login())?;
     certificate::write(&dir.join(certificate::DIR), &certificates)?;
     warn_of_unknown(hosts);
     let next = next_steps(&path, hosts, count, base, protection);
@@ -274,16 +253,6 @@ fn random_text() -> String {
     format!("{:016x}{:016x}", random_u64(), random_u64())
 }
 
-/// The text of a config file whose ports all take only TLS.
-pub fn with_tls(text: &str) -> String {
-    let ports = "ports = [\"client\", \"redis_cluster\", \"memcached\", \"admin\", \"peer\"]";
-    let mut text = text.replace("# ports = []", ports);
-    for key in ["certificate", "key", "authority"] {
-        text = text.replace(&format!("\n# {key} = "), &format!("\n{key} = "));
-    }
-    text
-}
-
 /// Hosts, and the directory for the file.
 fn split(arguments: &[String]) -> (&[String], PathBuf) {
     match arguments.split_last() {
@@ -294,7 +263,7 @@ fn split(arguments: &[String]) -> (&[String], PathBuf) {
 
 /// Warns of names that this machine can't find. They may be mistyped, or known only to the machines of the cluster.
 fn warn_of_unknown(hosts: &[String]) {
-    let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {
+    let Ok(runtime) = super::runtime() else {
         return;
     };
     let look_ups = hosts.iter().map(|host| async {
@@ -391,23 +360,6 @@ fn node_section(
         }
     }
     Ok(text)
-}
-
-/// Writes a file that doesn't exist yet, in a directory that may not exist either. Only the owner can read it if it `is_secret`.
-pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
-    let dir = path.parent().unwrap_or(Path::new("."));
-    let written = fs::create_dir_all(dir).and_then(|()| write_new(path, text, is_secret));
-    written.map_err(|e| match e.kind() {
-        io::ErrorKind::AlreadyExists => format!("{} exists already; remove it first", path.display()),
-        _ => format!("cannot write {}: {e}", path.display()),
-    })
-}
-
-fn write_new(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
-    let mode = if is_secret { 0o600 } else { 0o666 };
-    let mut options = OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
-    file.write_all(text.as_bytes())
 }
 
 fn next_steps(path: &Path, hosts: &[String], count: usize, base: u16, protection: Protection) -> String {

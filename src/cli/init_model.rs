@@ -7,6 +7,7 @@ use quorate::config::{AccessSection, ConfigFile, NodeSection, PeersSection, TlsS
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::nodes::NodeOptions;
+use super::out;
 use super::source::{BASE_PORT, PORT_STEP, host_and_base};
 
 /// What a new node copies. The cluster gives it all other settings when it joins.
@@ -76,7 +77,9 @@ impl Model {
             NodeOptions::augment_args(Command::new("")).try_get_matches_from(["", "--addr", &address]);
         let options = given.and_then(|given| NodeOptions::from_arg_matches(&given));
         let nodes = options.map_err(|e| e.to_string())?.nodes();
-        let nodes = nodes.map_err(|_| "the password can't be read")?;
+        let nodes = nodes
+            .inspect_err(|failure| out::error(&failure.why))
+            .map_err(|_| "the password can't be read")?;
         let reply = nodes.ask(&address, "QUORATE NODES").await;
         let found = reply.and_then(|reply| match reply {
             BytesFrame::Array(rows) => {

@@ -11,7 +11,7 @@ use quorate::host::look_up;
 use toml::Value;
 
 use super::init_model::Model;
-use super::{certificate, init, template};
+use super::{certificate, template};
 
 const FILE: &str = "node.toml";
 /// Explains every key.
@@ -45,8 +45,7 @@ pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String>
     for seed in wishes.seeds {
         check_address(seed).map_err(|why| format!("--join: {why}"))?;
     }
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|e| e.to_string())?;
+    let runtime = super::runtime().map_err(|e| e.to_string())?;
     let (ip, seed) = own_ip(&runtime, wishes.seeds)?;
     let path = dir.join(FILE);
     let mut said = format!("Wrote {}.\n\n", path.display());
@@ -71,11 +70,11 @@ pub fn init(arguments: &[String], wishes: &Wishes<'_>) -> Result<String, String>
         text = template::set(&text, "cluster", "token", model.token.as_str());
     }
     if wishes.by_tls {
-        text = init::with_tls(&text);
+        text = template::with_tls(&text);
     }
     let text = text.replace("tls/node-4.", &format!("tls/{name}."));
     let node = NodeFile::parse(&text, FILE).map_err(|e| e.to_string())?;
-    init::write(&path, &text, false)?;
+    template::write(&path, &text, false)?;
     if node.tls.certificate.is_some() {
         let _ = write!(
             said,
@@ -111,7 +110,7 @@ fn with_security(
     }: &Model,
 ) -> Result<String, String> {
     if tls.certificate.is_some() {
-        text = init::with_tls(&text);
+        text = template::with_tls(&text);
         text = template::set(&text, "tls", "node_name", tls.node_name.as_str());
         for (key, value) in [
             ("ports", Value::try_from(&tls.ports)),
@@ -273,7 +272,7 @@ mod tests {
 
     #[test]
     fn a_node_gets_the_ports_and_the_protection_of_the_others() {
-        let mut cluster = template::set(&init::with_tls(SHIPPED), "tls", "ports", vec!["peer"]);
+        let mut cluster = template::set(&template::with_tls(SHIPPED), "tls", "ports", vec!["peer"]);
         cluster = template::set(&cluster, "tls", "client_certificates", "optional");
         for key in ["secret_file", "memcached", "tls_client"] {
             cluster = cluster.replace(&format!("\n# {key} = "), &format!("\n{key} = "));

@@ -2,7 +2,6 @@
 //! first.
 
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
 use std::sync::Arc;
 
 use quorate::cluster::{JoinError, Joined, join, last_users, look_for_cluster};
@@ -11,8 +10,9 @@ use quorate::gateway::Security;
 use quorate::host::Tcp;
 use quorate::storage::{Store, open_store};
 
+use super::out::{Failure, wrong};
 use super::source::{LocalNodeSettings, Role};
-use super::{out, run, workdir};
+use super::workdir;
 
 /// A member of a cluster, ready to start.
 pub struct Member {
@@ -25,10 +25,7 @@ pub struct Member {
 }
 
 /// Lets a node that isn't one of the first join its cluster. `zone` overrides the one in its settings.
-///
-/// # Errors
-/// The user has been told. This is the program's exit code.
-pub fn enroll(found: LocalNodeSettings, zone: Option<String>) -> Result<Member, ExitCode> {
+pub fn enroll(found: LocalNodeSettings, zone: Option<String>) -> Result<Member, Failure> {
     if found.data_dir.is_none() {
         let node = match &found.role {
             Role::Bootstrap(_, node) => Some(*node),
@@ -51,14 +48,14 @@ pub fn enroll(found: LocalNodeSettings, zone: Option<String>) -> Result<Member, 
         // Only a node with an empty directory asks others, and that knows no users.
         let network = security.between_nodes(Arc::new(Tcp), 0, &config.access, Arc::default());
         let (network, me) = (network.map_err(wrong)?, config.node(node).map_err(wrong)?);
-        run::make_parent(dir);
+        workdir::make_parent(dir);
         match with_store(dir, async |store| {
             look_for_cluster(store, network.as_ref(), &config, me, &found.seeds).await
         }) {
             // The start repairs the directory, or says what is wrong with it.
             Err(JoinError::Storage(_)) => {}
             Err(JoinError::Removed { .. }) => return by_itself(*as_new, &found.file, found.data_dir, zone),
-            result => result.map_err(failed)?,
+            result => result.map_err(|e| e.to_string())?,
         }
     }
     Ok(Member {
@@ -79,20 +76,14 @@ pub fn config_of(joined: &Joined, file: &NodeFile, name: &str) -> Result<Config,
     Ok(config)
 }
 
-/// Tells the user about a wrong argument or file.
-pub fn wrong(why: impl std::fmt::Display) -> ExitCode {
-    out::error(why);
-    ExitCode::from(2)
-}
-
 fn by_itself(
     mut file: NodeFile,
     name: &str,
     data_dir: Option<PathBuf>,
     zone: Option<String>,
-) -> Result<Member, ExitCode> {
+) -> Result<Member, Failure> {
     if let Some(dir) = data_dir {
-        run::make_parent(&dir);
+        workdir::make_parent(&dir);
         file.data_dir = dir;
     }
     if let Some(zone) = zone {
@@ -117,20 +108,12 @@ fn by_itself(
             joined: Some(joined),
         }),
         Err(error @ JoinError::NoSeed) => Err(wrong(error)),
-        Err(error) => Err(failed(error)),
+        Err(error) => Err(error.to_string().into()),
     }
-}
-
-fn failed(error: JoinError) -> ExitCode {
-    out::error(error);
-    ExitCode::FAILURE
 }
 
 /// The data directory is closed again when this returns.
 fn with_store<T>(dir: &Path, work: impl AsyncFnOnce(&Store) -> Result<T, JoinError>) -> Result<T, JoinError> {
     let store = open_store(dir)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    runtime.block_on(work(&store))
+    super::runtime()?.block_on(work(&store))
 }

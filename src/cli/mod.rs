@@ -25,12 +25,14 @@ mod nodes;
 mod otel;
 mod out;
 mod proxy;
+mod rdb_transfer;
 mod recover;
 mod redis_conf;
 mod relay;
 mod reply;
 mod restart;
 mod run;
+mod signals;
 mod source;
 mod started;
 mod status;
@@ -47,7 +49,6 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
-use tokio::signal::unix::{SignalKind, signal};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
 /// Quorate: a Raft-replicated, transactional key-value cache that any Redis client can use.
@@ -290,7 +291,7 @@ pub fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     quorate::host::use_small_pages();
-    match cli.command {
+    let exit = match cli.command {
         Command::Dev(options) => run::dev(&options),
         Command::Init(options) => init::run(&options),
         Command::Certificate(options) => certificate::run(&options),
@@ -317,27 +318,16 @@ pub fn main() -> ExitCode {
         Command::Backup(options) => backup::run(&options),
         Command::Restore(options) => backup::restore::run(&options),
         Command::Bench(options) => bench::run(&options),
-    }
-}
-
-/// A runtime in this thread. If there can't be one, the user is told, and the error is the program's exit code.
-fn runtime() -> Result<tokio::runtime::Runtime, ExitCode> {
-    let built = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    built.map_err(|e| {
-        out::error(e);
-        ExitCode::FAILURE
+    };
+    exit.unwrap_or_else(|failure| {
+        out::error(failure.why);
+        ExitCode::from(failure.code)
     })
 }
 
-/// Keeps SIGHUP from ending the process. Hooks for logs and certificates send it to services, and systemd doesn't restart one that has died
-/// of it. Errors are as for [`runtime`].
-fn ignore_hangups() -> Result<(), ExitCode> {
-    // tokio's handler stays installed when the listener and its runtime are gone.
-    let installed = runtime()?.block_on(async { signal(SignalKind::hangup()).map(drop) });
-    installed.map_err(|e| {
-        out::error(format_args!("cannot ignore SIGHUP: {e}"));
-        ExitCode::FAILURE
-    })
+/// A runtime in this thread.
+fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
 /// Parses the value of a flag that takes a size.

@@ -1,7 +1,6 @@
 //! The options that say which nodes a command talks to, and errors for nodes that don't answer.
 
 use std::io;
-use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +19,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::addresses::{AddressOptions, explain};
-use super::out;
+use super::out::{Failure, wrong};
 use super::user::UserOptions;
 
 /// Time limit for a node's answer. A user learns within two seconds that there is none.
@@ -68,12 +67,9 @@ impl NodeOptions {
     /// The nodes, whether they answer or not. Asks for the user's password if there is no other way to learn it.
     ///
     /// # Errors
-    /// The config file or an option is wrong. The user has been told, and this is the program's exit code.
-    pub fn nodes(&self) -> Result<Nodes, ExitCode> {
-        self.find().map_err(|why| {
-            out::error(why);
-            ExitCode::from(2)
-        })
+    /// The config file or an option is wrong.
+    pub fn nodes(&self) -> Result<Nodes, Failure> {
+        self.find().map_err(wrong)
     }
 
     fn find(&self) -> Result<Nodes, String> {
@@ -256,6 +252,19 @@ impl Nodes {
         let (identity, user) = (Arc::clone(&self.identity), self.credentials.clone());
         let client = Client::connect_within(Some(identity), network, addresses, user, options).await;
         client.map_err(|e| e.to_string())
+    }
+
+    /// As [`Nodes::client`], with the default options except for the timeout.
+    pub async fn client_with_timeout(
+        &self,
+        addresses: &[String],
+        timeout: Duration,
+    ) -> Result<Client, String> {
+        let options = Options {
+            timeout,
+            ..Options::default()
+        };
+        self.client(addresses, options).await
     }
 
     /// A connection to a node, for a command that reads and writes by itself.

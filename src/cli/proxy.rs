@@ -8,12 +8,12 @@ use clap::Args;
 use quorate::host::tls::RenewedConnector;
 use quorate::host::{Network, Tcp, keep_fresh, system_clock};
 use quorate_proxy::{Endpoint, Options, Proxy};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 
 use super::addresses::{AddressOptions, explain};
 use super::manager::Manager;
-use super::out;
+use super::out::{self, Exit, wrong};
+use super::signals::{Signals, ignore_hangups};
 
 /// Options of `quorate proxy`.
 #[derive(Debug, Args)]
@@ -53,15 +53,7 @@ fn deadline(text: &str) -> Result<Duration, &'static str> {
     seconds.map(Duration::from_secs_f64).ok_or(wrong)
 }
 
-pub fn run(options: &ProxyOptions) -> ExitCode {
-    execute(options).err().unwrap_or(ExitCode::SUCCESS)
-}
-
-fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
-    let wrong = |why: String| {
-        out::error(why);
-        ExitCode::from(2)
-    };
+pub fn run(options: &ProxyOptions) -> Exit {
     let (nodes, files) = options.nodes.without_login().map_err(wrong)?;
     let tls = files.map(RenewedConnector::new).transpose();
     let tls = tls.map_err(|e| wrong(explain(&e)))?.map(Arc::new);
@@ -78,7 +70,7 @@ fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
         connections_max: options.max_connections as usize,
         buffers_max: usize::try_from(options.max_buffers).unwrap_or(usize::MAX),
     };
-    super::ignore_hangups()?;
+    ignore_hangups()?;
     let runtime = super::runtime()?;
     if let Some(tls) = tls {
         runtime.spawn(keep_fresh(tls, system_clock()));
@@ -86,15 +78,12 @@ fn execute(options: &ProxyOptions) -> Result<(), ExitCode> {
     let served = runtime.block_on(serve(options));
     // Doesn't wait for a DNS lookup that hangs.
     runtime.shutdown_background();
-    served.map_err(|why| {
-        out::error(why);
-        ExitCode::FAILURE
-    })
+    served?;
+    Ok(ExitCode::SUCCESS)
 }
 
 async fn serve(options: Options) -> Result<(), String> {
-    let listen = |kind| signal(kind).map_err(|e| format!("cannot handle signals: {e}"));
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut signals = Signals::listen().map_err(|e| format!("cannot handle signals: {e}"))?;
     let proxy = Proxy::bind(options).await?;
     let endpoints: Vec<String> = proxy.endpoints().map(Endpoint::to_string).collect();
     let metrics = proxy.metrics_address().transpose().map_err(|e| e.to_string())?;
@@ -110,10 +99,7 @@ async fn serve(options: Options) -> Result<(), String> {
     let (stop, mut stopped) = watch::channel(());
     let two_signals = async {
         for _ in 0..2 {
-            tokio::select! {
-                _ = terminate.recv() => {}
-                _ = interrupt.recv() => {}
-            }
+            signals.next().await;
             manager.tell("STOPPING=1");
             stop.send_replace(());
         }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::fmt::{Display, Write};
 use std::path::Path;
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
@@ -13,7 +12,7 @@ use quorate::cluster::{SalvageError, Salvaged, last_map, salvage};
 use quorate::host::{Network, Tcp};
 use quorate::storage::{DirectoryLock, Store, open_store};
 
-use super::out;
+use super::out::{self, Exit, Failure};
 use super::source::Source;
 use super::table::Table;
 
@@ -32,26 +31,14 @@ pub struct RecoverOptions {
     lost: Vec<u64>,
 }
 
-/// The exit code, and text for the user.
-type Failure = (u8, String);
-
 fn refusal(code: u8, why: impl Display) -> Failure {
-    (code, format!("{why}. Nothing was changed"))
+    let why = format!("{why}. Nothing was changed");
+    Failure { code, why }
 }
 
-pub fn run(options: &RecoverOptions) -> ExitCode {
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    match runtime.block_on(recover(options)) {
-        Ok(report) if out::print(&report) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err((code, why)) => {
-            out::error(why);
-            ExitCode::from(code)
-        }
-    }
+pub fn run(options: &RecoverOptions) -> Exit {
+    let runtime = super::runtime()?;
+    Ok(out::finish(&runtime.block_on(recover(options))?, 0))
 }
 
 async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
@@ -82,10 +69,9 @@ async fn recover(options: &RecoverOptions) -> Result<String, Failure> {
     match salvage(&store, &lost).await {
         Ok(salvaged) => Ok(report(&salvaged, &lost)),
         Err(SalvageError::Refused(why)) => Err(refusal(1, why)),
-        Err(SalvageError::Io(e)) => Err((
-            1,
-            format!("{e}. Before you start the node, run the same command again"),
-        )),
+        Err(SalvageError::Io(e)) => {
+            Err(format!("{e}. Before you start the node, run the same command again").into())
+        }
     }
 }
 

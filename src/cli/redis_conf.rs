@@ -451,9 +451,7 @@ mod tests {
     fn a_server_with_tls_keeps_its_port_and_goes_on_asking_for_certificates() {
         let conf = read("port 6379\ntls-port 6380\n").expect("valid");
         assert_eq!((conf.port(true), conf.port(false)), (Ok(6380), Ok(6379)));
-        let (text, report) = conf
-            .convert(super::super::init::with_tls(SHIPPED), true)
-            .expect("valid");
+        let (text, report) = conf.convert(template::with_tls(SHIPPED), true).expect("valid");
         let config = Config::parse(&text, "q.toml").expect("valid");
         assert_eq!(config.tls.client_certificates, ClientCertificates::Required);
         assert!(report.contains("\n  port: all ports take only TLS"), "{report}");

@@ -5,11 +5,11 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use quorate::client::{Client, Options};
 use quorate_relay::{Error, Name, Relay, Retry, Url, client_options, migration};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::addresses::require_ports;
 use super::nodes::{NodeOptions, Nodes, is_refused_login};
-use super::out;
+use super::out::{self, Exit, wrong};
+use super::signals::{Signals, ignore_hangups};
 
 /// Options of `quorate relay`.
 #[derive(Debug, Args)]
@@ -88,15 +88,9 @@ fn letter_id(text: &str) -> Result<String, &'static str> {
         .ok_or("write two numbers with a hyphen, as XRANGE shows them")
 }
 
-pub fn run(options: &RelayOptions) -> ExitCode {
-    execute(options).err().unwrap_or(ExitCode::SUCCESS)
-}
-
-fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
+pub fn run(options: &RelayOptions) -> Exit {
     if let Some(RelayCommand::Sql { allow }) = &options.what {
-        return out::print(&migration(allow))
-            .then_some(())
-            .ok_or(ExitCode::FAILURE);
+        return Ok(out::finish(&migration(allow), 0));
     }
     // A variable that isn't UTF-8 must not count as absent: it may ask for a check of the server.
     let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
@@ -105,34 +99,27 @@ fn execute(options: &RelayOptions) -> Result<(), ExitCode> {
         Some(url) => Url::parse(url, variable),
         None => Err("pass it as an argument, or set QUORATE_POSTGRES_URL".into()),
     };
-    let url = url.map_err(|why| {
-        out::error(format_args!("the PostgreSQL URL: {why}"));
-        ExitCode::from(2)
-    })?;
+    let url = url.map_err(|why| wrong(format!("the PostgreSQL URL: {why}")))?;
     let relay = Relay {
         url,
         name: options.name.clone(),
     };
     let (nodes, runtime) = (options.nodes.nodes()?.for_application(), super::runtime()?);
-    require_ports(&nodes.addresses).map_err(|why| {
-        out::error(why);
-        ExitCode::from(2)
-    })?;
+    require_ports(&nodes.addresses).map_err(wrong)?;
     let ended = match &options.what {
         Some(what) => runtime
             .block_on(Box::pin(set_up(options, &relay, &nodes, what)))
-            .map(|text| out::print(&(text + "\n"))),
+            .map(|text| out::finish(&(text + "\n"), 0)),
         None => {
-            super::ignore_hangups()?;
-            runtime.block_on(serve(options, &relay, &nodes)).map(|()| true)
+            ignore_hangups()?;
+            runtime
+                .block_on(serve(options, &relay, &nodes))
+                .map(|()| ExitCode::SUCCESS)
         }
     };
     // Doesn't wait for a DNS lookup that hangs.
     runtime.shutdown_background();
-    match ended.map_err(out::error) {
-        Ok(true) => Ok(()),
-        Ok(false) | Err(()) => Err(ExitCode::FAILURE),
-    }
+    Ok(ended.map_err(|e| e.to_string())?)
 }
 
 async fn set_up(
@@ -164,14 +151,12 @@ async fn set_up(
 }
 
 async fn serve(options: &RelayOptions, relay: &Relay, nodes: &Nodes) -> Result<(), Error> {
-    let listen = |kind| signal(kind).map_err(|e| Error::Fatal(format!("cannot handle signals: {e}")));
-    let (mut terminate, mut interrupt) = (listen(SignalKind::terminate())?, listen(SignalKind::interrupt())?);
+    let mut signals = Signals::listen().map_err(|e| Error::Fatal(format!("cannot handle signals: {e}")))?;
     // Any cluster may answer: its position tells whether it is the right one.
     let reconnect = async || connect(options, &nodes.anew(), client_options()).await;
     tokio::select! {
         error = Box::pin(relay.run(reconnect, options.metrics.as_deref())) => Err(error),
-        _ = terminate.recv() => Ok(()),
-        _ = interrupt.recv() => Ok(()),
+        _ = signals.next() => Ok(()),
     }
 }
 

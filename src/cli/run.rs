@@ -11,13 +11,15 @@ use quorate::cluster::{CheckConfig, Env, StartError};
 use quorate::config::Config;
 use quorate::gateway::{Server, ServerError, ServerOptions, check_files};
 use quorate::host::{Clock, LookAtMemory, files, system_clock, system_memory, with_stated_limit};
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::manager::Manager;
+use super::out::{self, Exit, wrong};
+use super::signals::{Signals, ignore_hangups};
 use super::source::Role;
 use super::started::{self, Origin};
 use super::variables::Variables;
-use super::{clock, fresh, member, out, restart};
+use super::workdir::make_parent;
+use super::{clock, fresh, member, restart};
 
 /// How often to check whether a node has stopped by itself.
 const WATCH: Duration = Duration::from_millis(200);
@@ -26,25 +28,14 @@ const LOOK: Duration = Duration::from_millis(10);
 /// Time for the nodes to stop. Closing files on a hung disk never ends, and Kubernetes kills a process after 30 s.
 const STOP_MAX: Duration = Duration::from_secs(26);
 
-pub fn dev(options: &super::DevOptions) -> ExitCode {
+pub fn dev(options: &super::DevOptions) -> Exit {
     let dir = &options.data_dir;
     make_parent(dir);
-    let mut config = match Config::dev(options.nodes, options.shards, options.base_port, dir.clone()) {
-        Ok(config) => config,
-        Err(error) => {
-            out::error(format_args!("{}: {}", flag(&error.key), error.reason));
-            return ExitCode::from(2);
-        }
-    };
-    config.access = match Variables::new(std::env::vars_os()).access() {
-        Ok(access) => access,
-        Err(why) => return member::wrong(why),
-    };
-    if options.fresh
-        && let Err(why) = fresh::clear(&config, dir)
-    {
-        out::error(format_args!("cannot clear {}: {why}", dir.display()));
-        return ExitCode::FAILURE;
+    let config = Config::dev(options.nodes, options.shards, options.base_port, dir.clone());
+    let mut config = config.map_err(|error| wrong(format!("{}: {}", flag(&error.key), error.reason)))?;
+    config.access = Variables::new(std::env::vars_os()).access().map_err(wrong)?;
+    if options.fresh {
+        fresh::clear(&config, dir).map_err(|why| format!("cannot clear {}: {why}", dir.display()))?;
     }
     let nodes: Vec<u64> = config.nodes.iter().map(|node| node.id).collect();
     // The user has not asked for a number of clients, so a lower one than the default is no reason for a warning.
@@ -52,7 +43,7 @@ pub fn dev(options: &super::DevOptions) -> ExitCode {
         .limits
         .connections
         .min(files::clients_max_among(nodes.len()));
-    run(config, &nodes, &Origin::Dev, &Machine::real())
+    Ok(run(config, &nodes, &Origin::Dev, &Machine::real()))
 }
 
 /// The flag of `quorate dev` that sets a config key.
@@ -61,61 +52,35 @@ fn flag(key: &str) -> String {
     format!("--{}", name.replace('_', "-"))
 }
 
-/// Creates the parent of a directory from the command line, and warns if there is none. A failure shows when the directory is used.
-pub fn make_parent(dir: &Path) {
-    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
-    if let Some(parent) = parent.filter(|parent| !parent.exists())
-        && std::fs::create_dir_all(parent).is_ok()
-    {
-        tracing::warn!(
-            "--data-dir: created {}, which did not exist. If a disk should be mounted there, the data is now going to the wrong disk",
-            parent.display()
-        );
-    }
-}
-
-pub fn server(options: &super::ServerOptions) -> ExitCode {
+pub fn server(options: &super::ServerOptions) -> Exit {
     // Not for `dev`, which would keep its ports after its terminal was closed.
-    if let Err(code) = super::ignore_hangups() {
-        return code;
-    }
-    let found = match options.source.find_for_server(!options.check) {
-        Ok(found) => found,
-        Err(why) => return member::wrong(why),
-    };
+    ignore_hangups()?;
+    let found = options.source.find_for_server(!options.check).map_err(wrong)?;
     for warning in &found.warnings {
         tracing::warn!("{warning}");
     }
     // Not for `dev`: its nodes are one program, so they agree in any case.
-    if let Err(why) = quorate::machine::json::self_test() {
-        out::error(why);
-        return ExitCode::FAILURE;
-    }
+    quorate::machine::json::self_test()?;
     if options.check {
         return check(&found.role);
     }
     let file = found.file.clone();
-    let member = match member::enroll(found, options.zone()) {
-        Ok(member) => member,
-        Err(code) => return code,
-    };
-    let clock = match options.clock_offset_file.as_deref().map(clock::with_offset) {
+    let member = member::enroll(found, options.zone())?;
+    let clock = match &options.clock_offset_file {
         None => system_clock(),
-        Some(Ok(clock)) => clock,
-        Some(Err(why)) => {
-            out::error(format_args!("--clock-offset-file: {why}"));
-            return ExitCode::from(2);
-        }
+        Some(file) => clock::with_offset(file).map_err(|why| wrong(format!("--clock-offset-file: {why}")))?,
     };
     let memory_root = options.memory_root.as_deref();
     if memory_root.is_some() && !crate::has_failpoints() {
-        out::error("--memory-root: only test builds (with failpoints) support this option");
-        return ExitCode::from(2);
+        return Err(wrong(
+            "--memory-root: only test builds (with failpoints) support this option",
+        ));
     }
     if options.next_release {
         if !crate::has_failpoints() {
-            out::error("--next-release: only test builds (with failpoints) support this option");
-            return ExitCode::from(2);
+            return Err(wrong(
+                "--next-release: only test builds (with failpoints) support this option",
+            ));
         }
         version::pretend_to_be_next();
     }
@@ -136,20 +101,20 @@ pub fn server(options: &super::ServerOptions) -> ExitCode {
         look_at_memory: with_stated_limit(system_memory(memory_root.unwrap_or(Path::new("/"))), stated),
         check_config: Some(restart::check_of(&options.source, &member, dir)),
     };
-    run(member.config, &[member.node], &origin, &machine)
+    Ok(run(member.config, &[member.node], &origin, &machine))
 }
 
 /// The rest of `--check`, once the settings are known to be valid.
-fn check(role: &Role) -> ExitCode {
-    let wrong = match role {
+fn check(role: &Role) -> Exit {
+    let faults = match role {
         Role::Bootstrap(config, node) => check_files(&config.tls, &config.peers, &config.access, *node),
         // The cluster chooses its id.
         Role::Joins(own) => check_files(&own.tls, &own.peers, &own.access, 0),
     };
-    if wrong.is_empty() {
-        return ExitCode::SUCCESS;
+    if faults.is_empty() {
+        return Ok(ExitCode::SUCCESS);
     }
-    member::wrong(wrong.join("\n"))
+    Err(wrong(faults.join("\n")))
 }
 
 /// The parts of a node's environment that depend on the command and its flags.
@@ -224,38 +189,14 @@ fn run_once(config: &Arc<Config>, ids: &[u64], origin: &Origin<'_>, machine: &Ma
             return End::Exit(ExitCode::FAILURE);
         }
     }
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return End::Exit(code),
+    let failed = |e: io::Error| {
+        out::error(e);
+        End::Exit(ExitCode::FAILURE)
     };
-    runtime
-        .block_on(serve(&started::greeting(config, ids, origin), servers))
-        .unwrap_or_else(|e| {
-            out::error(e);
-            End::Exit(ExitCode::FAILURE)
-        })
-}
-
-/// The signals that stop the process.
-struct Signals {
-    interrupt: Signal,
-    terminate: Signal,
-}
-
-impl Signals {
-    fn listen() -> io::Result<Signals> {
-        Ok(Signals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
-    }
-
-    /// Waits for the next one, and returns what has happened.
-    async fn next(&mut self) -> &'static str {
-        tokio::select! {
-            _ = self.interrupt.recv() => "interrupted",
-            _ = self.terminate.recv() => "terminated",
-        }
+    let greeting = started::greeting(config, ids, origin);
+    match super::runtime() {
+        Ok(runtime) => runtime.block_on(serve(&greeting, servers)).unwrap_or_else(failed),
+        Err(e) => failed(e),
     }
 }
 

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate::config::{Base, Config, ConfigFile, NO_FILE, NodeFile, Override, check_address};
 
-use super::init::is_this_machine;
 use super::variables::Variables;
 
 /// The config file that counts if it exists and none is named.
@@ -360,6 +359,17 @@ fn addresses(option: &str, given: &[String]) -> Result<Vec<String>, String> {
     let checked = given.map(|address| check_address(address).map(|()| address.to_owned()));
     let all: Result<_, String> = checked.collect();
     all.map_err(|why| format!("--{option}: {why}"))
+}
+
+/// Whether only programs on this machine can reach a host.
+pub fn is_this_machine(host: &str) -> bool {
+    let ip = bare(host).parse::<IpAddr>();
+    ip.map_or(host.eq_ignore_ascii_case("localhost"), |ip| ip.is_loopback())
+}
+
+/// A host without the brackets of an IPv6 address.
+pub fn bare(host: &str) -> &str {
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// The host in a peer address, and the client port that usually goes with it.

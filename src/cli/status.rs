@@ -19,7 +19,7 @@ use redis_protocol::resp2::types::BytesFrame;
 use serde_json::Value;
 
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit};
 use super::reply::cell;
 use super::table::Table;
 
@@ -53,16 +53,10 @@ pub struct StatusOptions {
 }
 
 /// Prints the status, with `--watch` again and again. Exit code 1 if a finding is worse than a warning, 2 if the config file is wrong.
-pub fn run(options: &StatusOptions) -> ExitCode {
+pub fn run(options: &StatusOptions) -> Exit {
     let named = options.nodes.or(&options.addresses);
-    let nodes = match named.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
+    let nodes = named.nodes()?;
+    let runtime = crate::cli::runtime()?;
     let is_terminal = std::io::stdout().is_terminal();
     let clear = if options.watch && !options.json && is_terminal {
         CLEAR
@@ -105,9 +99,9 @@ pub fn run(options: &StatusOptions) -> ExitCode {
         }
         match printed {
             Some(true) if options.watch => std::thread::sleep(EVERY),
-            Some(false) => return ExitCode::FAILURE,
-            _ if verdict.is_safe() => return ExitCode::SUCCESS,
-            _ => return ExitCode::FAILURE,
+            Some(false) => return Ok(ExitCode::FAILURE),
+            _ if verdict.is_safe() => return Ok(ExitCode::SUCCESS),
+            _ => return Ok(ExitCode::FAILURE),
         }
     }
 }
@@ -221,7 +215,7 @@ fn statuses(answers: &Answers) -> impl Iterator<Item = &Value> + Clone {
 
 /// Removes the default addresses for which the cluster has no node.
 fn leave_out_absent(answers: &mut Vec<(String, Result<Value, String>)>) {
-    let there = answers.iter().find_map(|(_, answer)| answer.as_ref().ok());
+    let there = statuses(answers).next();
     if let Some(nodes) = there.and_then(|status| status["nodes"].as_u64()) {
         answers.truncate(usize::try_from(nodes).unwrap_or(usize::MAX));
     }
@@ -291,7 +285,7 @@ fn latency(micros: &Value) -> String {
 /// `rows_max`: for each table of groups and shards, so that all fit on a screen.
 fn tables(answers: &Answers, verdict: &Verdict, rows_max: Option<usize>) -> String {
     let nodes = nodes_table(answers, verdict);
-    match answers.iter().find_map(|(_, answer)| answer.as_ref().ok()) {
+    match statuses(answers).next() {
         None => nodes.to_string(),
         Some(status) => {
             let groups = groups_table(answers, rows_max);

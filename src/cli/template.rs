@@ -1,4 +1,9 @@
-//! Sets keys in the text of a config file, and keeps its comments.
+//! Sets keys in the text of a config file, keeping its comments, and writes the file.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use toml::Value;
 
@@ -21,6 +26,33 @@ pub fn set(text: &str, section: &str, key: &str, value: impl Into<Value>) -> Str
         None => lines.insert(first + length, &new),
     }
     lines.join("\n") + "\n"
+}
+
+/// The text of a config file whose ports all take only TLS.
+pub fn with_tls(text: &str) -> String {
+    let ports = "ports = [\"client\", \"redis_cluster\", \"memcached\", \"admin\", \"peer\"]";
+    let mut text = text.replace("# ports = []", ports);
+    for key in ["certificate", "key", "authority"] {
+        text = text.replace(&format!("\n# {key} = "), &format!("\n{key} = "));
+    }
+    text
+}
+
+/// Writes a file that doesn't exist yet, in a directory that may not exist either. Only the owner can read it if it `is_secret`.
+pub fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), String> {
+    let dir = path.parent().unwrap_or(Path::new("."));
+    let written = fs::create_dir_all(dir).and_then(|()| write_new(path, text, is_secret));
+    written.map_err(|e| match e.kind() {
+        io::ErrorKind::AlreadyExists => format!("{} exists already; remove it first", path.display()),
+        _ => format!("cannot write {}: {e}", path.display()),
+    })
+}
+
+fn write_new(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
+    let mode = if is_secret { 0o600 } else { 0o666 };
+    let mut options = OpenOptions::new();
+    let mut file = options.write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(text.as_bytes())
 }
 
 #[cfg(test)]

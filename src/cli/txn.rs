@@ -1,15 +1,13 @@
 //! `quorate txn`: sends a `TXN` command to a node and prints the reply as a table or as JSON.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use quorate::base::limits::TXN_WAIT_MS_MAX;
-use quorate::client::Options;
 use serde_json::{Map, Value};
 
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit};
 use super::reply::{cell, value};
 use super::table::Table;
 
@@ -85,22 +83,10 @@ impl Settled {
 }
 
 /// Exit code 1 if a group or the node didn't answer or returned an error, 3 if the outcome is not known yet.
-pub fn run(options: &TxnOptions) -> ExitCode {
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let said = match runtime.block_on(ask(options, &nodes)) {
-        Ok(said) => said,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::FAILURE;
-        }
-    };
+pub fn run(options: &TxnOptions) -> Exit {
+    let runtime = crate::cli::runtime()?;
+    let nodes = options.nodes.nodes()?;
+    let said = runtime.block_on(ask(options, &nodes))?;
     let text = match &said {
         said if options.json => format!("{said}\n"),
         Value::Array(rows) => table(rows),
@@ -108,13 +94,14 @@ pub fn run(options: &TxnOptions) -> ExitCode {
         word => cell(word) + "\n",
     };
     let rows = said.as_array().or_else(|| said["groups"].as_array());
-    if !out::print(&text) || rows.is_some_and(|rows| rows.iter().any(|row| row.get("error").is_some())) {
-        ExitCode::FAILURE
+    let code = if rows.is_some_and(|rows| rows.iter().any(|row| row.get("error").is_some())) {
+        1
     } else if said == "unknown-yet" {
-        ExitCode::from(UNKNOWN_YET)
+        UNKNOWN_YET
     } else {
-        ExitCode::SUCCESS
-    }
+        0
+    };
+    Ok(out::finish(&text, code))
 }
 
 async fn ask(options: &TxnOptions, nodes: &Nodes) -> Result<Value, String> {
@@ -126,12 +113,9 @@ async fn ask(options: &TxnOptions, nodes: &Nodes) -> Result<Value, String> {
         TxnCommand::Wait { id, ms } => (id.words("WAIT", Some(*ms)), *ms),
     };
     let words: Vec<String> = std::iter::once("TXN".to_string()).chain(words).collect();
-    let client = Options {
-        timeout: TIMEOUT + Duration::from_millis(wait.min(TXN_WAIT_MS_MAX)),
-        ..Options::default()
-    };
+    let timeout = TIMEOUT + Duration::from_millis(wait.min(TXN_WAIT_MS_MAX));
     let addresses = options.nodes.reach(nodes).await?;
-    let client = nodes.client(&addresses, client).await?;
+    let client = nodes.client_with_timeout(&addresses, timeout).await?;
     let reply = client.command(&words, false).await.map_err(|e| e.to_string())?;
     Ok(value(reply))
 }

@@ -1,14 +1,13 @@
 //! `quorate upgrade`: asks a node which releases all nodes run, or has it make an upgrade final.
 
-use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::client::{Error, Frame, Options};
+use quorate::client::{Error, Frame};
 use serde_json::Value;
 
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit};
 use super::table::Table;
 
 /// Time limit for the node's answer.
@@ -30,31 +29,16 @@ pub struct UpgradeOptions {
 }
 
 /// Exit codes: see the help text of the command.
-pub fn run(options: &UpgradeOptions) -> ExitCode {
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    let upgrade = match runtime.block_on(ask(options, &nodes)) {
-        Ok(upgrade) => upgrade,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::FAILURE;
-        }
-    };
+pub fn run(options: &UpgradeOptions) -> Exit {
+    let nodes = options.nodes.nodes()?;
+    let runtime = crate::cli::runtime()?;
+    let upgrade = runtime.block_on(ask(options, &nodes))?;
     let text = if options.json {
         format!("{upgrade}\n")
     } else {
         format!("{}\n{}\n", table(&upgrade), summary(&upgrade))
     };
-    if !out::print(&text) {
-        return ExitCode::FAILURE;
-    }
-    ExitCode::from(exit_code(&upgrade))
+    Ok(out::finish(&text, exit_code(&upgrade)))
 }
 
 async fn ask(options: &UpgradeOptions, nodes: &Nodes) -> Result<Value, String> {
@@ -62,12 +46,8 @@ async fn ask(options: &UpgradeOptions, nodes: &Nodes) -> Result<Value, String> {
     if options.finalize {
         words.push("FINALIZE");
     }
-    let client = Options {
-        timeout: TIMEOUT,
-        ..Options::default()
-    };
     let addresses = options.nodes.reach(nodes).await?;
-    let client = nodes.client(&addresses, client).await?;
+    let client = nodes.client_with_timeout(&addresses, TIMEOUT).await?;
     match client.command(&words, false).await {
         Ok(Frame::BlobString { data, .. }) => serde_json::from_slice(&data).map_err(|e| e.to_string()),
         Ok(other) => Err(format!("unexpected answer {other:?}")),

@@ -55,3 +55,16 @@ pub fn check(config: &Path, node: Option<u64>, data_dir: &Path) -> Result<(), St
     }
     Ok(())
 }
+
+/// Creates the parent of a directory from the command line, and warns if there is none. A failure shows when the directory is used.
+pub fn make_parent(dir: &Path) {
+    let parent = dir.parent().filter(|parent| !parent.as_os_str().is_empty());
+    if let Some(parent) = parent.filter(|parent| !parent.exists())
+        && std::fs::create_dir_all(parent).is_ok()
+    {
+        tracing::warn!(
+            "--data-dir: created {}, which did not exist. If a disk should be mounted there, the data is now going to the wrong disk",
+            parent.display()
+        );
+    }
+}

@@ -44,9 +44,9 @@ use self::directory::Directory;
 use self::manifest::FeedPosition;
 use self::manifest::Manifest;
 use self::shelf::{Shelf, Unfinished};
-use super::export::interrupted;
 use super::nodes::{NodeOptions, Nodes};
-use super::out;
+use super::out::{self, Exit, wrong};
+use super::signals::unless_interrupted;
 
 /// How many moments are tried, if other backups have their names.
 const MOMENTS_MAX: usize = 5;
@@ -93,17 +93,14 @@ enum BackupCommand {
 
 /// Exit code 1 if the backup failed, 2 if the directory can't be used. Older backups are still there then. 3 if it is
 /// stored but lacks keys or `--keep` has failed, for which a repetition is no cure.
-pub fn run(options: &BackupOptions) -> ExitCode {
+pub fn run(options: &BackupOptions) -> Exit {
     let to = match (&options.what, &options.to) {
         (Some(BackupCommand::Verify { from }), _) => return verify::run(from),
         (Some(BackupCommand::Replay(options)), _) => return replay::run(options),
         (None, Some(to)) => to,
-        (None, None) => return ExitCode::from(2),
+        (None, None) => return Ok(ExitCode::from(2)),
     };
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
+    let runtime = crate::cli::runtime()?;
     let shelf = if to != Path::new("-") {
         Shelf::open(to)
     } else if options.keep.is_some() {
@@ -115,30 +112,9 @@ pub fn run(options: &BackupOptions) -> ExitCode {
             .map(Shelf::Directory)
             .map_err(|e| format!("the temporary directory (TMPDIR): {e}"))
     };
-    let shelf = match shelf {
-        Ok(shelf) => shelf,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let taken = runtime.block_on(async {
-        tokio::select! {
-            taken = Box::pin(back_up(options, &nodes, &shelf)) => taken,
-            () = interrupted() => Err("interrupted".into()),
-        }
-    });
-    match taken {
-        Ok(code) => code,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+    let shelf = shelf.map_err(wrong)?;
+    let nodes = options.nodes.nodes()?;
+    Ok(runtime.block_on(unless_interrupted(Box::pin(back_up(options, &nodes, &shelf))))?)
 }
 
 /// Writes the files of a backup into a new folder.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::process::ExitCode;
 
 use clap::Args;
 use indicatif::ProgressBar;
@@ -18,7 +17,7 @@ use super::manifest::{FORMAT, FileFacts, Manifest, name_at, shard_name};
 use super::place::Place;
 use super::shelf::Shelf;
 use super::writer::ShardWriter;
-use crate::cli::out;
+use crate::cli::out::{self, Exit, wrong};
 
 /// The user `default` of a cluster that has changed nothing about it.
 const DEFAULT_USER: &str = "user default on nopass ~* &* +@all";
@@ -51,41 +50,22 @@ fn moment(text: &str) -> Result<Millis, String> {
 }
 
 /// Exit code 1 if the archives lack something, 2 if a directory can't be used, 3 if the backup is partial.
-pub fn run(options: &ReplayOptions) -> ExitCode {
+pub fn run(options: &ReplayOptions) -> Exit {
     let mut folders = Vec::new();
     for dir in &options.archive {
         if let Some(scheme) = url_scheme(dir) {
-            out::error(format_args!(
+            return Err(wrong(format!(
                 "--archive: {scheme}: URLs are not supported. Copy or mount the archive, and name its directory"
-            ));
-            return ExitCode::from(2);
+            )));
         }
-        match archives(dir) {
-            Ok(found) => folders.extend(found),
-            Err(why) => {
-                out::error(why);
-                return ExitCode::from(2);
-            }
-        }
+        folders.extend(archives(dir).map_err(wrong)?);
     }
-    let shelf = match Shelf::open(&options.to) {
-        Ok(shelf) => shelf,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
+    let shelf = Shelf::open(&options.to).map_err(wrong)?;
     let bar = bar("{spinner} {bytes} in {elapsed} ({bytes_per_sec}), {msg}");
     let made = make(options, &folders, &shelf, &bar);
     bar.finish_and_clear();
-    match made {
-        Ok((text, code)) if out::print(&text) => code,
-        Ok(_) => ExitCode::FAILURE,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+    let (text, code) = made?;
+    Ok(out::finish(&text, code))
 }
 
 /// Returns what to tell the user, and the exit code.
@@ -94,7 +74,7 @@ fn make(
     folders: &[PathBuf],
     shelf: &Shelf,
     bar: &ProgressBar,
-) -> Result<(String, ExitCode), String> {
+) -> Result<(String, u8), String> {
     let cluster = cluster_of(folders)?;
     bar.set_message("replaying");
     let goal = match (options.until, options.partial) {
@@ -134,14 +114,11 @@ fn make(
     }
     let (whole, last) = (date::text(past.time), date::text(time));
     let (moment, code) = match past.lacking.len() {
-        0 if past.time == time => (format!("as they were at {whole}"), ExitCode::SUCCESS),
-        0 => (
-            format!("with all writes up to {whole}, and some up to {last}"),
-            ExitCode::SUCCESS,
-        ),
+        0 if past.time == time => (format!("as they were at {whole}"), 0),
+        0 => (format!("with all writes up to {whole}, and some up to {last}"), 0),
         groups => (
             format!("with writes up to {last}, but {groups} group(s) end earlier"),
-            ExitCode::from(PARTIAL),
+            PARTIAL,
         ),
     };
     Ok((format!("{kept}: {}, {moment}\n", manifest.summary()), code))

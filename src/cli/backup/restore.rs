@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::Args;
-use quorate::client::{Client, Options};
+use quorate::client::Client;
 use quorate::host::system_clock;
 use quorate::import::{self, BackupFile, Check, Existing, Follow, JobOptions};
 
@@ -19,7 +19,7 @@ use super::server_state::{Memory, Settings, Users, is_cluster, memories};
 use super::stored::{Stored, Summing};
 use crate::cli::import::{LEFT_OUT, carry_out};
 use crate::cli::nodes::{NodeOptions, Nodes};
-use crate::cli::out;
+use crate::cli::out::{self, Exit, wrong};
 
 /// Time for a command, which includes elections of new leaders.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -62,29 +62,11 @@ pub struct RestoreOptions {
 }
 
 /// Exit code 1 if the restore is not complete, 2 if there is no backup, 3 if --skip has left something out.
-pub fn run(options: &RestoreOptions) -> ExitCode {
-    let stored = match Stored::find(&options.from).and_then(announce) {
-        Ok(found) => found,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
-    let nodes = match options.nodes.nodes() {
-        Ok(nodes) => nodes,
-        Err(code) => return code,
-    };
-    let runtime = match crate::cli::runtime() {
-        Ok(runtime) => runtime,
-        Err(code) => return code,
-    };
-    match runtime.block_on(Box::pin(restore(options, &nodes, &stored))) {
-        Ok(code) => code,
-        Err(why) => {
-            out::error(why);
-            ExitCode::FAILURE
-        }
-    }
+pub fn run(options: &RestoreOptions) -> Exit {
+    let stored = Stored::find(&options.from).and_then(announce).map_err(wrong)?;
+    let nodes = options.nodes.nodes()?;
+    let runtime = crate::cli::runtime()?;
+    Ok(runtime.block_on(Box::pin(restore(options, &nodes, &stored)))?)
 }
 
 /// Says which backup is restored, and refuses one that the user can hardly mean.
@@ -110,12 +92,8 @@ fn announce(stored: Stored) -> Result<Stored, String> {
 }
 
 async fn restore(options: &RestoreOptions, nodes: &Nodes, stored: &Stored) -> Result<ExitCode, String> {
-    let client_options = Options {
-        timeout: TIMEOUT,
-        ..Options::default()
-    };
     let addresses = options.nodes.reach(nodes).await?;
-    let client = nodes.client(&addresses, client_options).await?;
+    let client = nodes.client_with_timeout(&addresses, TIMEOUT).await?;
     let manifest = &stored.manifest;
     let rewinds = !options.no_rewind && announce_rewind(manifest);
     let files = check(stored, rewinds)?;

@@ -20,8 +20,8 @@ use super::manifest::{FORMAT, FeedPosition, FileFacts, Manifest, shard_name};
 use super::place::Place;
 use super::shelf::{Shelf, Unfinished};
 use super::writer::{ShardWriter, Written};
-use crate::cli::export::receive;
 use crate::cli::nodes::{NodeOptions, Nodes};
+use crate::cli::rdb_transfer::receive;
 
 /// Time for the cluster to find a moment at which no transaction is open.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -75,11 +75,7 @@ pub async fn take<'a>(
     bar: &ProgressBar,
 ) -> Result<Option<(Unfinished<'a>, Manifest)>, String> {
     let addresses = options.reach(nodes).await?;
-    let client_options = Options {
-        timeout: TIMEOUT,
-        ..Options::default()
-    };
-    let client = nodes.client(&addresses, client_options).await?;
+    let client = nodes.client_with_timeout(&addresses, TIMEOUT).await?;
     let users = if with_users {
         Some(users(&client).await?)
     } else {

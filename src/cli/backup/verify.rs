@@ -9,16 +9,10 @@ use quorate::import::look_through;
 use super::bar;
 use super::manifest::FileFacts;
 use super::stored::{Stored, Summing};
-use crate::cli::out;
+use crate::cli::out::{self, Exit, wrong};
 
-pub fn run(from: &Path) -> ExitCode {
-    let stored = match Stored::find(from) {
-        Ok(found) => found,
-        Err(why) => {
-            out::error(why);
-            return ExitCode::from(2);
-        }
-    };
+pub fn run(from: &Path) -> Exit {
+    let stored = Stored::find(from).map_err(wrong)?;
     let manifest = &stored.manifest;
     let bar = bar("checking [{bar:40}] {bytes}/{total_bytes}, {eta} left");
     bar.set_length(manifest.bytes());
@@ -40,14 +34,10 @@ pub fn run(from: &Path) -> ExitCode {
         out::error(format_args!("it can't be restored: {refused}"));
     }
     if !wrong.is_empty() {
-        return ExitCode::FAILURE;
+        return Ok(ExitCode::FAILURE);
     }
     let text = format!("{}: {}, all intact\n", stored.name, manifest.summary());
-    if out::print(&text) {
-        ExitCode::SUCCESS
-    } else {
-        ExitCode::FAILURE
-    }
+    Ok(out::finish(&text, 0))
 }
 
 /// Returns the values that a cluster can't take back.

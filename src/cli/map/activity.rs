@@ -1,13 +1,11 @@
 //! `quorate keys`, `clients` and `events`: who causes the cluster's load, and what has happened.
 
-use std::process::ExitCode;
-
 use clap::Args;
 use quorate::base::date;
 use serde_json::Value;
 
 use super::{Cluster, ListOptions, list, span};
-use crate::cli::out;
+use crate::cli::out::{self, Exit};
 use crate::cli::reply::cell;
 use crate::cli::status::size;
 use crate::cli::table::Table;
@@ -30,16 +28,9 @@ pub struct EventsOptions {
     count: u32,
 }
 
-pub fn keys(options: &ListOptions) -> ExitCode {
+pub fn keys(options: &ListOptions) -> Exit {
     if !options.watch {
-        match Cluster::new(&options.nodes).map(|cluster| wait_for_count(&cluster)) {
-            Ok(Ok(())) => {}
-            Ok(Err(why)) => {
-                out::error(why);
-                return ExitCode::FAILURE;
-            }
-            Err(code) => return code,
-        }
+        wait_for_count(&Cluster::new(&options.nodes)?)?;
     }
     list(options, KEYS, show_keys)
 }
@@ -57,11 +48,11 @@ fn wait_for_count(cluster: &Cluster<'_>) -> Result<(), String> {
     Ok(())
 }
 
-pub fn clients(options: &ListOptions) -> ExitCode {
+pub fn clients(options: &ListOptions) -> Exit {
     list(options, &["QUORATE", "CLIENTS"], show_clients)
 }
 
-pub fn events(options: &EventsOptions) -> ExitCode {
+pub fn events(options: &EventsOptions) -> Exit {
     list(
         &options.list,
         &["QUORATE", "EVENTS", &options.count.to_string()],

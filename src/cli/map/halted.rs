@@ -1,11 +1,10 @@
 //! `quorate halted`: lists the replicas that a log entry has halted, and skips or retries that entry.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::{ListOptions, UNDER_WAY, change, list};
+use crate::cli::out::Exit;
 use crate::cli::reply::cell;
 use crate::cli::table::Table;
 
@@ -36,7 +35,7 @@ struct Entry {
     index: u64,
 }
 
-pub fn run(options: &HaltedOptions) -> ExitCode {
+pub fn run(options: &HaltedOptions) -> Exit {
     let (word, done, Entry { group, index }) = match &options.what {
         None => return list(&options.list, &["QUORATE", "HALTED"], show),
         Some(HaltedCommand::Skip(entry)) => ("SKIP", "skipped", entry),

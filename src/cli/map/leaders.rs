@@ -1,16 +1,15 @@
 //! `quorate leaders`: lists each group's leader, and why it is there.
 
-use std::process::ExitCode;
-
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, list};
+use crate::cli::out::Exit;
 use crate::cli::reply::cell;
 use crate::cli::table::Table;
 
 const COLUMNS: [&str; 4] = ["group", "leader", "zone", "why"];
 
-pub fn run(options: &ListOptions) -> ExitCode {
+pub fn run(options: &ListOptions) -> Exit {
     list(options, &["QUORATE", "LEADERS"], show)
 }
 

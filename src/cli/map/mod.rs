@@ -19,7 +19,7 @@ use serde_json::Value;
 use tokio::runtime::Runtime;
 
 use crate::cli::nodes::{NodeOptions, Nodes};
-use crate::cli::out;
+use crate::cli::out::{self, Exit, Failure, wrong};
 use crate::cli::reply::value;
 
 /// Time for a node's answer. To a change, it may take the cluster's `request_ms`, which is 10 s by default.
@@ -49,11 +49,8 @@ pub struct ListOptions {
 type Show = fn(&Value) -> (String, u8);
 
 /// Prints the node's reply to a request, with `--watch` again and again.
-fn list(options: &ListOptions, request: &[&str], show: Show) -> ExitCode {
-    let cluster = match Cluster::new(&options.nodes) {
-        Ok(cluster) => cluster,
-        Err(code) => return code,
-    };
+fn list(options: &ListOptions, request: &[&str], show: Show) -> Exit {
+    let cluster = Cluster::new(&options.nodes)?;
     let clear = if options.watch && !options.json && std::io::stdout().is_terminal() {
         CLEAR
     } else {
@@ -72,35 +69,24 @@ fn list(options: &ListOptions, request: &[&str], show: Show) -> ExitCode {
         }
         match printed {
             Some(true) if options.watch => std::thread::sleep(EVERY),
-            Some(false) => return ExitCode::FAILURE,
-            _ => return ExitCode::from(code),
+            Some(false) => return Ok(ExitCode::FAILURE),
+            _ => return Ok(ExitCode::from(code)),
         }
     }
 }
 
 /// Sends a change, and prints `done` if it is accepted.
-fn change(options: &ListOptions, request: &[&str], done: &str) -> ExitCode {
+fn change(options: &ListOptions, request: &[&str], done: &str) -> Exit {
     if options.watch {
-        out::error("--watch applies only to the list, not to subcommands");
-        return ExitCode::from(2);
+        return Err(wrong("--watch applies only to the list, not to subcommands"));
     }
-    let reply = match Cluster::new(&options.nodes) {
-        Ok(cluster) => cluster.ask(request),
-        Err(code) => return code,
-    };
-    let text = match reply {
-        Ok(reply) if options.json => format!("{reply}\n"),
-        Ok(_) => format!("{done}\n"),
-        Err(why) => {
-            out::error(why);
-            return ExitCode::FAILURE;
-        }
-    };
-    if out::print(&text) {
-        ExitCode::SUCCESS
+    let reply = Cluster::new(&options.nodes)?.ask(request)?;
+    let text = if options.json {
+        format!("{reply}\n")
     } else {
-        ExitCode::FAILURE
-    }
+        format!("{done}\n")
+    };
+    Ok(out::finish(&text, 0))
 }
 
 /// The nodes that can be asked.
@@ -111,15 +97,11 @@ struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// # Errors
-    /// The user has been told, and this is the program's exit code.
-    fn new(options: &'a NodeOptions) -> Result<Cluster<'a>, ExitCode> {
-        let nodes = options.nodes()?;
-        let runtime = crate::cli::runtime()?;
+    fn new(options: &'a NodeOptions) -> Result<Cluster<'a>, Failure> {
         Ok(Cluster {
             options,
-            nodes,
-            runtime,
+            nodes: options.nodes()?,
+            runtime: crate::cli::runtime()?,
         })
     }
 

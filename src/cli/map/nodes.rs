@@ -1,11 +1,10 @@
 //! `quorate nodes`: lists the nodes of a cluster, has one removed, or keeps it after all.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
+use crate::cli::out::Exit;
 use crate::cli::reply::cell;
 use crate::cli::status::{in_capitals, size};
 use crate::cli::table::Table;
@@ -35,7 +34,7 @@ enum NodesCommand {
     },
 }
 
-pub fn run(options: &NodesOptions) -> ExitCode {
+pub fn run(options: &NodesOptions) -> Exit {
     let (word, id, done) = match &options.what {
         None => return list(&options.list, &["QUORATE", "NODES"], show),
         Some(NodesCommand::Remove { id }) => {

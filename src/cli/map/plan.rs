@@ -1,11 +1,10 @@
 //! `quorate plan`: lists the groups that change their replicas and what they wait for, or calls off a change.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
 use super::{ListOptions, UNDER_WAY, change, list, span};
+use crate::cli::out::Exit;
 use crate::cli::reply::cell;
 use crate::cli::table::Table;
 
@@ -29,7 +28,7 @@ enum PlanCommand {
     },
 }
 
-pub fn run(options: &PlanOptions) -> ExitCode {
+pub fn run(options: &PlanOptions) -> Exit {
     match &options.what {
         None => list(&options.list, &["QUORATE", "PLAN"], show),
         Some(PlanCommand::Cancel { group }) => {

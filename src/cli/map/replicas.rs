@@ -1,12 +1,11 @@
 //! `quorate replicas`: shows how many replicas each group has, or changes that.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand};
 use quorate::cluster::findings::survival;
 use serde_json::Value;
 
 use super::{ListOptions, UNDER_WAY, change, list};
+use crate::cli::out::Exit;
 
 /// Options of `quorate replicas`.
 #[derive(Debug, Args)]
@@ -26,7 +25,7 @@ enum ReplicasCommand {
     },
 }
 
-pub fn run(options: &ReplicasOptions) -> ExitCode {
+pub fn run(options: &ReplicasOptions) -> Exit {
     let Some(ReplicasCommand::Set { replicas }) = &options.what else {
         return list(&options.list, &["QUORATE", "REPLICAS"], show);
     };

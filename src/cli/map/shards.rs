@@ -1,13 +1,12 @@
 //! `quorate shards`: lists the shards of a cluster, changes how many there are, or moves slots from one to another.
 
-use std::process::ExitCode;
-
 use clap::{Args, Subcommand};
 use quorate::base::date;
 use quorate::base::limits::SHARDS_MAX;
 use serde_json::Value;
 
 use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
+use crate::cli::out::Exit;
 use crate::cli::reply::cell;
 use crate::cli::status::size;
 use crate::cli::table::Table;
@@ -56,7 +55,7 @@ pub fn number_or_auto(text: &str) -> Result<String, String> {
     }
 }
 
-pub fn run(options: &ShardsOptions) -> ExitCode {
+pub fn run(options: &ShardsOptions) -> Exit {
     let later = "`quorate shards` shows the progress";
     match &options.what {
         None => list(&options.list, &["QUORATE", "SHARDS"], show),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::Answers;
+use super::{Answers, statuses};
 
 /// Takes silent nodes out of the answers that were removed from the cluster, as the others tell. Returns a sentence about each. `ids`: the
 /// nodes that were asked, in the order of the answers. Empty: not known.
@@ -22,8 +22,7 @@ pub fn take(answers: &mut Vec<(String, Result<Value, String>)>, ids: &[u64]) -> 
 
 /// The removed nodes that some node knows of.
 fn told(answers: &Answers) -> BTreeSet<u64> {
-    let there = answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let removed = there.flat_map(|status| status["removed"].as_array().into_iter().flatten());
+    let removed = statuses(answers).flat_map(|status| status["removed"].as_array().into_iter().flatten());
     removed.filter_map(Value::as_u64).collect()
 }
 

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::Answers;
+use super::{Answers, statuses};
 use crate::cli::table::Table;
 
 /// The keys of each shard: as its leader counts them, or else another node that has all of them.
 fn keys(answers: &Answers) -> BTreeMap<String, String> {
     // Each with how much the node's word counts.
     let mut told: BTreeMap<String, (u8, String)> = BTreeMap::new();
-    for status in answers.iter().filter_map(|(_, answer)| answer.as_ref().ok()) {
+    for status in statuses(answers) {
         let groups = status["groups"].as_array().into_iter().flatten();
         let led = groups.filter(|group| group["role"] == "leader");
         let led: BTreeSet<&str> = led.filter_map(|group| group["group"].as_str()).collect();

@@ -7,7 +7,6 @@ use std::fs;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key, AwsCredentialProvider};
 
-use super::settings::amazon;
 use super::transport::Transport;
 use super::variables::Variables;
 
@@ -121,4 +120,10 @@ fn metadata(variables: Variables<'_>) -> Result<Vec<(Key, String)>, String> {
         .map(|url| (Key::MetadataEndpoint, url))
         .into_iter()
         .collect())
+}
+
+/// The host of one of Amazon's services.
+pub fn amazon(service: &str, region: &str) -> String {
+    let country = if region.starts_with("cn-") { ".cn" } else { "" };
+    format!("{service}.{region}.amazonaws.com{country}")
 }

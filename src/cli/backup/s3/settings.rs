@@ -7,7 +7,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::{ClientOptions, HeaderMap, RetryConfig};
 
 use super::connector::Connector;
-use super::credentials::Source;
+use super::credentials::{Source, amazon};
 use super::transport::Transport;
 use super::variables::{Variables, is_plain};
 
@@ -69,12 +69,6 @@ impl Settings {
             .with_http_connector(self.transport.with_patience(patience))
             .build()
     }
-}
-
-/// The host of one of Amazon's services.
-pub fn amazon(service: &str, region: &str) -> String {
-    let country = if region.starts_with("cn-") { ".cn" } else { "" };
-    format!("{service}.{region}.amazonaws.com{country}")
 }
 
 /// The URL of a bucket. Without an endpoint, it is Amazon's.
