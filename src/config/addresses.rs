@@ -243,24 +243,11 @@ impl NodeSection {
     /// The addresses at which the node listens, as `host:port`, where the host is an IP address or a name, each with its key.
     #[must_use]
     pub fn addresses(&self) -> Vec<(&'static str, String)> {
-        let names = &self.names;
-        let all = [
-            ("client", &names.client, Some(self.client)),
-            ("peer", &names.peer, Some(self.peer)),
-            ("admin", &names.admin, Some(self.admin)),
-            ("memcached", &names.memcached, self.memcached),
-            ("redis_cluster", &names.redis_cluster, self.redis_cluster),
-            ("tls_client", &names.tls_client, self.tls.client),
-            ("tls_memcached", &names.tls_memcached, self.tls.memcached),
-            ("tls_admin", &names.tls_admin, self.tls.admin),
-        ];
-        let written = |name: &Option<String>, ip: SocketAddr| match name {
-            Some(name) if counts(name, ip) => name.clone(),
-            _ => ip.to_string(),
+        let written = |(key, ip): (&'static str, SocketAddr)| match self.names.of(key) {
+            Some(name) if counts(name, ip) => (key, name.clone()),
+            _ => (key, ip.to_string()),
         };
-        let all = all.into_iter();
-        all.filter_map(|(key, name, ip)| Some((key, written(name, ip?))))
-            .collect()
+        self.listens_at().map(written).collect()
     }
 
     /// The addresses at which others reach the node, in the order of [`NodeSection::addresses`]: those that it announces, or else those at

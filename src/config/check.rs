@@ -1,6 +1,7 @@
 //! Validation of a configuration: the allowed range of each key.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::path::Path;
 
 use super::threads::THREADS_MAX;
@@ -62,11 +63,12 @@ fn check_archive(key: String, dir: &Path) -> Result<(), Wrong> {
     }
 }
 
-fn check_days(key: String, days: u32) -> Result<(), Wrong> {
-    if (1..=ARCHIVE_DAYS_MAX).contains(&days) {
+/// Checks a number of things, of which there must be 1 to `max`.
+fn check_count<N: Copy + Display + Into<u32>>(key: &str, count: N, max: N) -> Result<(), Wrong> {
+    if (1..=max.into()).contains(&count.into()) {
         return Ok(());
     }
-    bad(key, format!("{days}: must be 1 to {ARCHIVE_DAYS_MAX}"))
+    bad(key, format!("{count}: must be 1 to {max}"))
 }
 
 /// Checks a node's threads, memory, archive and addresses. Its keys begin with `prefix`. `taken` has the addresses at which the nodes before it are
@@ -87,7 +89,11 @@ pub(super) fn check_node(
         );
         return bad(format!("{prefix}container_memory"), reason);
     }
-    check_days(format!("{prefix}archive_days"), node.archive_days)?;
+    check_count(
+        &format!("{prefix}archive_days"),
+        node.archive_days,
+        ARCHIVE_DAYS_MAX,
+    )?;
     if let Some(dir) = &node.archive {
         check_archive(format!("{prefix}archive"), dir)?;
     }
@@ -137,24 +143,9 @@ impl Config {
         if cluster.token.len() > 128 {
             return bad("cluster.token", "must have at most 128 bytes".into());
         }
-        if !(1..=SHARDS_MAX).contains(&cluster.shards) {
-            return bad(
-                "cluster.shards",
-                format!("{}: must be 1 to {SHARDS_MAX}", cluster.shards),
-            );
-        }
-        if !(1..=COORDINATORS_MAX).contains(&cluster.coordinators) {
-            return bad(
-                "cluster.coordinators",
-                format!("{}: must be 1 to {COORDINATORS_MAX}", cluster.coordinators),
-            );
-        }
-        if !(1..=8192).contains(&cluster.virtual_nodes) {
-            return bad(
-                "cluster.virtual_nodes",
-                format!("{}: must be 1 to 8192", cluster.virtual_nodes),
-            );
-        }
+        check_count("cluster.shards", cluster.shards, SHARDS_MAX)?;
+        check_count("cluster.coordinators", cluster.coordinators, COORDINATORS_MAX)?;
+        check_count("cluster.virtual_nodes", cluster.virtual_nodes, 8192)?;
         self.check_databases()?;
         let (replication, nodes) = (cluster.replication, self.nodes.len());
         if replication % 2 == 0 {
@@ -171,7 +162,7 @@ impl Config {
         }
         self.check_sentinel_names()?;
         self.settings.check()?;
-        check_days("archive.days".into(), self.archive.days)?;
+        check_count("archive.days", self.archive.days, ARCHIVE_DAYS_MAX)?;
         check_archive("archive.dir".into(), &self.archive.dir)?;
         self.check_nodes()?;
         self.tls.check(&self.nodes)?;
@@ -186,7 +177,7 @@ impl Config {
         let databases = self.check_databases();
         let checked = databases.and_then(|()| self.check_sentinel_names());
         let checked = checked.and_then(|()| self.check_times());
-        let checked = checked.and_then(|()| check_days("archive.days".into(), self.archive.days));
+        let checked = checked.and_then(|()| check_count("archive.days", self.archive.days, ARCHIVE_DAYS_MAX));
         let checked = checked.and_then(|()| check_archive("archive.dir".into(), &self.archive.dir));
         checked.map_err(|wrong| ConfigError {
             file: file.display().to_string(),
@@ -197,12 +188,7 @@ impl Config {
 
     fn check_databases(&self) -> Result<(), Wrong> {
         let cluster = &self.cluster;
-        if !(1..=DATABASES_MAX).contains(&cluster.databases) {
-            return bad(
-                "cluster.databases",
-                format!("{}: must be 1 to {DATABASES_MAX}", cluster.databases),
-            );
-        }
+        check_count("cluster.databases", cluster.databases, DATABASES_MAX)?;
         if cluster.memcached_database >= cluster.databases {
             let (chosen, last) = (cluster.memcached_database, cluster.databases - 1);
             return bad(

@@ -9,7 +9,7 @@ use serde::Deserialize;
 
 use super::addresses::{Address, WrittenNode, default_archive_days};
 use super::changes::{Changes, Keys};
-use super::check::{Wrong, check_directory, check_node};
+use super::check::{Wrong, bad, check_directory, check_node};
 use super::{
     AccessSection, Config, ConfigError, NodeSection, PeersSection, Port, Secret, TlsSection, check_address,
     read, unparsable,
@@ -209,14 +209,6 @@ impl ConfigFile {
         })
     }
 
-    /// The addresses for Redis clients of the nodes in a file.
-    ///
-    /// # Errors
-    /// As [`Config::load_for_client`].
-    pub fn client_addresses(path: &Path) -> Result<Vec<String>, ConfigError> {
-        ConfigFile::way_for_clients(path).map(|way| way.addresses)
-    }
-
     fn of_text(text: &str, file: &str, runs_nodes: bool) -> Result<ConfigFile, ConfigError> {
         if is_of_one_node(text) {
             let node = NodeFile::of_text(text, file, runs_nodes)?;
@@ -256,13 +248,7 @@ impl NodeFile {
 
     /// Checks all values except the data directory.
     fn check(&self) -> Result<(), Wrong> {
-        let bad = |key: &str, reason: String| {
-            Err(Wrong {
-                key: format!("node.{key}"),
-                node: None,
-                reason,
-            })
-        };
+        let bad = |key: &str, reason: String| bad(format!("node.{key}"), reason);
         check_node(&self.section, "node.", &mut BTreeMap::new())?;
         self.tls.check(std::slice::from_ref(&self.section))?;
         self.changes.check()?;

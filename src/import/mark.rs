@@ -109,10 +109,6 @@ impl Mark {
         serde_json::from_slice(&value.as_str()?.whole()).ok()
     }
 
-    pub(crate) fn is_in(payload: &[u8]) -> bool {
-        Mark::of(payload).is_some()
-    }
-
     /// Whether all keys of a running source were copied.
     pub(crate) fn has_loaded(&self) -> bool {
         let follows = |place: &Progress| matches!(place, Progress::Changes { .. });

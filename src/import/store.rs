@@ -114,7 +114,7 @@ impl<'a> Writes<'a> {
         };
         if mark::is_it(entry.database, &entry.key) {
             // A copy of a cluster in which an import was under way has that import's mark, which is nobody's data.
-            if Mark::is_in(payload) {
+            if Mark::of(payload).is_some() {
                 return Ok(());
             }
             return self

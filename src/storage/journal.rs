@@ -25,7 +25,7 @@ use super::inspection::JournalFiles;
 use super::mirror::Logs;
 use super::needs::Needs;
 use super::replay::Replayed;
-use super::segments::{JournalFigures, Ready, Segments};
+use super::segments::{JournalFigures, Ready, Segments, damaged};
 use super::slot::Slot;
 use super::watermark::Watermark;
 use super::{GroupLog, Record, Space, Store, Stretch, frame, slot, start_reserve};
@@ -378,8 +378,4 @@ impl Drop for Inner {
             let _ = thread.join();
         }
     }
-}
-
-fn damaged(text: String) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, text)
 }

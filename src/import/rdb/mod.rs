@@ -287,13 +287,8 @@ impl<R: Read> Dump<R> {
                     self.database = number.map_err(|_| damaged("the number of a database is too high"))?;
                 }
                 code::FREQUENCY => input.skip(1)?,
-                code::IDLE => {
-                    input.number()?;
-                }
-                code::SIZES => {
-                    input.number()?;
-                    input.number()?;
-                }
+                code::IDLE => values::numbers(input, 1)?,
+                code::SIZES => values::numbers(input, 2)?,
                 code::ATTACHED if self.is_valkey => {
                     return Err(damaged(
                         "the server was taking over slots, so it had only a part of their keys. Try again when no slots move",
@@ -302,9 +297,7 @@ impl<R: Read> Dump<R> {
                 code::ATTACHED => values::attached(input)?,
                 code::SLOT_INFO => {
                     self.facts.is_of_cluster = true;
-                    input.number()?;
-                    input.number()?;
-                    input.number()?;
+                    values::numbers(input, 3)?;
                 }
                 code::FACT => extras = self.facts.read(input)?,
                 code::MODULE_FACTS => {

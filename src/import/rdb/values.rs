@@ -35,7 +35,7 @@ fn repeat<R: Read>(
     Ok(())
 }
 
-fn numbers<R: Read>(input: &mut Input<R>, count: usize) -> io::Result<()> {
+pub(crate) fn numbers<R: Read>(input: &mut Input<R>, count: usize) -> io::Result<()> {
     for _ in 0..count {
         input.number()?;
     }
