@@ -65,6 +65,8 @@ impl World<'_> {
         );
         self.tell(&format!("a bit flips in the {folder} of host {}", host + 1));
         disk.flip_a_bit(folder);
+        // After a power loss, a damaged frame beyond the watermark looks like a torn write. Only the peers know that it was acknowledged.
+        self.hosts[host].has_old_volume = folder == "journal";
         if running.len() == 3 {
             self.start_without_quorum(host, (host + 1) % 3);
         }
@@ -72,6 +74,7 @@ impl World<'_> {
         self.run_for(Duration::from_millis(100));
         self.heal();
         self.wait_until_refilled(&running);
+        self.hosts[host].has_old_volume = false;
         // Otherwise the bit was in something that is no longer needed.
         if disk.times_set_aside() > before {
             self.history.count(if folder == "journal" {
