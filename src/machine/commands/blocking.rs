@@ -8,8 +8,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_f64, parse_i64};
-use super::{Command, Done, lists, zsets};
-use crate::overlay::Overlay;
+use super::{Command, Done, View, lists, zsets};
 use crate::values::Kind;
 use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
@@ -18,14 +17,16 @@ use quorate_base::{Millis, Reply};
 
 commands! {
     "blpop" "Returns and removes the first element of a list, waiting for one." {
-        run: Waits(blpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        run: Waits(|view, a| pop_first(view, a, lists::End::Left), lists_then_timeout),
+        arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Left)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
         examples: "flat: list list2 0; linear: (none:#) list 0",
         since: Rules::FIRST, version: "2.0.0", group: "list", acl: &[Lists, Slow], tags: &[NoScript], docs: AS_REDIS,
     }
     "brpop" "Returns and removes the last element of a list, waiting for one." {
-        run: Waits(brpop, lists_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        run: Waits(|view, a| pop_first(view, a, lists::End::Right), lists_then_timeout),
+        arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Right)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
         examples: "flat: list list2 0; linear: (none:#) list 0",
@@ -53,14 +54,16 @@ commands! {
         since: Rules::FIRST, version: "7.0.0", group: "list", acl: &[Lists, Slow], tags: &[], docs: AS_REDIS,
     }
     "bzpopmin" "Returns and removes the member with the lowest score, waiting for one." {
-        run: Waits(bzpopmin, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        run: Waits(|view, a| pop_score(view, a, false), sorted_sets_then_timeout),
+        arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Lowest)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
         examples: "flat: zset zset2 0; linear: (none:#) zset 0",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[NoScript], docs: AS_REDIS,
     }
     "bzpopmax" "Returns and removes the member with the highest score, waiting for one." {
-        run: Waits(bzpopmax, sorted_sets_then_timeout), arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
+        run: Waits(|view, a| pop_score(view, a, true), sorted_sets_then_timeout),
+        arity: -3, keys: At(&[keys_from(1, -2, 1, "RW access delete")]),
         across: Elements(|args| transfer::pop_one(args, Side::Highest)),
         access: Writes(Shrinks, OfTransfer, Rewritten(again::transfer)), misses: NoKey, reply: OneValue, work: Arguments,
         examples: "flat: zset zset2 0; linear: (none:#) zset 0",
@@ -74,8 +77,6 @@ commands! {
         since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 /// What a command waits for at a key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -268,14 +269,6 @@ fn pop_first(view: View<'_, '_>, a: &mut Args<'_>, end: lists::End) -> Done {
     Ok(Reply::NilArray)
 }
 
-fn blpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop_first(view, a, lists::End::Left)
-}
-
-fn brpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop_first(view, a, lists::End::Right)
-}
-
 fn blmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (until, wanted) = (a.next()?, lists::popping(a)?);
     timeout(until)?;
@@ -302,14 +295,6 @@ fn pop_score(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
         }
     }
     Ok(Reply::NilArray)
-}
-
-fn bzpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop_score(view, a, false)
-}
-
-fn bzpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop_score(view, a, true)
 }
 
 fn bzmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

@@ -82,27 +82,35 @@ pub(crate) enum ExpiryOption<'a> {
 }
 
 impl<'a> ExpiryOption<'a> {
-    /// The option named `word`, with its argument from `args`; `None` if `word` is not an expiry option.
+    /// The option named `word`, with its argument from `args`. `flag` is the one without a time that the command has: `KEEPTTL` or
+    /// `PERSIST`.
     ///
     /// # Errors
-    /// The argument is missing.
-    pub(crate) fn take(word: &str, args: &mut Args<'a>) -> Result<Option<Self>, Reply> {
-        let unit = match word {
-            "EX" => "EX",
-            "PX" => "PX",
-            "EXAT" => "EXAT",
-            "PXAT" => "PXAT",
-            _ => return Ok(None),
+    /// The command has no such option, its argument is missing, or another one came `before`.
+    pub(crate) fn take(
+        word: &str,
+        flag: &str,
+        before: Option<Self>,
+        args: &mut Args<'a>,
+    ) -> Result<Self, Reply> {
+        let mut time = |unit| args.value().map(|text| ExpiryOption::Time { unit, text });
+        let option = match word {
+            "EX" => time("EX")?,
+            "PX" => time("PX")?,
+            "EXAT" => time("EXAT")?,
+            "PXAT" => time("PXAT")?,
+            "KEEPTTL" if word == flag => ExpiryOption::Keep,
+            "PERSIST" if word == flag => ExpiryOption::Persist,
+            _ => return Err(Reply::syntax()),
         };
-        Ok(Some(ExpiryOption::Time {
-            unit,
-            text: args.value()?,
-        }))
+        if before.is_some_and(|before| !before.same(&option)) {
+            return Err(Reply::syntax());
+        }
+        Ok(option)
     }
 
     /// Whether both are the same option. If so, the later one counts; different ones are a syntax error.
-    #[must_use]
-    pub(crate) fn same(&self, other: &Self) -> bool {
+    fn same(&self, other: &Self) -> bool {
         use ExpiryOption as O;
         match (self, other) {
             (O::Keep, O::Keep) | (O::Persist, O::Persist) => true,

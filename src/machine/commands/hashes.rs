@@ -8,10 +8,9 @@ use super::args::{Args, parse_i64, wrong_arity};
 use super::float::{add, not_finite};
 use super::random::{self, Draw};
 use super::scan::members::{Scanned, scan};
-use super::{Done, bounded, parse_f64};
+use super::{Done, View, bounded, parse_f64};
 use crate::overlay::Overlay;
-use crate::values::ValueRef;
-use crate::values::{Item, Kind, hash};
+use crate::values::{Blob, Item, Kind, ValueRef, hash};
 use quorate_base::Reply;
 
 commands! {
@@ -116,8 +115,6 @@ commands! {
         docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? novalues,pure-token,=NOVALUES,+7.4.0,?",
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Hash)
@@ -254,32 +251,16 @@ fn hrandfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(draw.nothing());
     };
     let all = || hash::iter(value).map(|(field, value)| (bulk(Some(field)), bulk(Some(value))));
-    match hash::large(value) {
-        None => draw.of_few(all().collect(), &mut numbers),
-        Some(members) => {
-            let one = |numbers: &mut random::Numbers| {
-                let (field, value) = numbers.member(members)?;
-                Some((bulk(Some(Item::Blob(field))), bulk(Some(Item::Blob(value)))))
-            };
-            draw.of_many(members.len(), all, one, &mut numbers)
-        }
-    }
+    let one = |field: &Blob, value: &Blob| (Reply::Bulk(field.to_bytes()), Reply::Bulk(value.to_bytes()));
+    draw.of(all, hash::large(value), one, &mut numbers)
 }
 
 fn hscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    scan(a, view.rules(), read(view, &key), |value, cursor, count| {
-        let pair = |field: Item<'_>, value: Item<'_>| (field.to_bytes(), Some(Reply::Bulk(value.to_bytes())));
-        match hash::large(value) {
-            None => Scanned::all(hash::iter(value).map(|(field, value)| pair(field, value))),
-            Some(members) => {
-                let (page, next) = members.page(cursor, count);
-                let page = page.into_iter();
-                Scanned {
-                    found: page.map(|(f, v)| pair(Item::Blob(f), Item::Blob(v))).collect(),
-                    next,
-                }
-            }
-        }
-    })
+    let with = |value: Item<'_>| Some(Reply::Bulk(value.to_bytes()));
+    let page = |value: ValueRef<'_>, cursor, count| match hash::large(value) {
+        None => Scanned::all(hash::iter(value).map(|(field, value)| (field.to_bytes(), with(value)))),
+        Some(members) => Scanned::page(members, cursor, count, |value| with(Item::Blob(value))),
+    };
+    scan(a, view.rules(), read(view, &key), page)
 }

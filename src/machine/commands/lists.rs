@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::args::{Args, parse_i64};
 use super::work::{items_for, magnitude, option, visits_for};
-use super::{Command, Done, bounded};
+use super::{Command, Done, View, bounded};
 use crate::Rules;
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
@@ -16,37 +16,37 @@ use quorate_base::database::name_of;
 
 commands! {
     "lpush" "Prepends elements to a list." {
-        run: Called(lpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        run: Called(|view, a| push(view, a, End::Left, false)), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
         examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
     }
     "rpush" "Appends elements to a list." {
-        run: Called(rpush), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        run: Called(|view, a| push(view, a, End::Right, false)), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
         examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[Pushes, TakesNothing], docs: AS_REDIS,
     }
     "lpushx" "Prepends elements to a list only when it exists." {
-        run: Called(lpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        run: Called(|view, a| push(view, a, End::Left, true)), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "lpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
         examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "rpushx" "Appends elements to a list only when it exists." {
-        run: Called(rpushx), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
+        run: Called(|view, a| push(view, a, End::Right, true)), arity: -3, keys: At(&[key_at(1, "RW insert")]), across: OneKey,
         access: Writes(Grows, Each(Events::LIST, "rpush"), Verbatim), misses: NoKey, reply: Short, work: Arguments,
         examples: "flat: list x; linear: list (m#)",
         since: Rules::FIRST, version: "2.2.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "lpop" "Returns and removes the first elements of a list." {
-        run: Called(lpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        run: Called(|view, a| pop(view, a, End::Left)), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::LIST, "lpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
         examples: "flat: list; linear: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
     }
     "rpop" "Returns and removes the last elements of a list." {
-        run: Called(rpop), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        run: Called(|view, a| pop(view, a, End::Right)), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::LIST, "rpop"), Verbatim), misses: NoKey, reply: OneOrCount, work: Visits(Count),
         examples: "flat: list; linear: list N/2",
         since: Rules::FIRST, version: "1.0.0", group: "list", acl: &[Lists, Fast], tags: &[], docs: AS_REDIS,
@@ -123,8 +123,6 @@ commands! {
     }
 }
 
-type View<'a, 'b> = &'a mut Overlay<'b>;
-
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::List)
 }
@@ -139,22 +137,6 @@ fn push(view: View<'_, '_>, a: &mut Args<'_>, end: End, only_existing: bool) -> 
         (value.len(), true)
     })?;
     Ok(Reply::count(len))
-}
-
-fn lpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    push(view, a, End::Left, false)
-}
-
-fn rpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    push(view, a, End::Right, false)
-}
-
-fn lpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    push(view, a, End::Left, true)
-}
-
-fn rpushx(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    push(view, a, End::Right, true)
 }
 
 /// Parses a count, which may be zero.
@@ -187,14 +169,6 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, end: End) -> Done {
     }
     let count = positive(a.next()?)?;
     Ok(take(view, &key, end, count)?.map_or(Reply::NilArray, bulks))
-}
-
-fn lpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop(view, a, End::Left)
-}
-
-fn rpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop(view, a, End::Right)
 }
 
 fn llen(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
@@ -281,7 +255,7 @@ fn lrem(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Ok(Reply::count(removed.unwrap_or(0)))
 }
 
-fn not_negative(text: &[u8], name: &str) -> Result<usize, Reply> {
+pub(crate) fn not_negative(text: &[u8], name: &str) -> Result<usize, Reply> {
     let number = parse_i64(text).and_then(|number| usize::try_from(number).ok());
     number.ok_or_else(|| Reply::err(format!("ERR {name} can't be negative")))
 }
@@ -365,13 +339,13 @@ fn rpoplpush(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     shift(view, &from, &to, End::Right, End::Left)
 }
 
-/// Reads `numkeys key [key …]`.
-pub(crate) fn counted_keys(a: &mut Args<'_>) -> Result<Vec<Bytes>, Reply> {
+/// Reads `numkeys key [key …]`. `missing` is the error for fewer keys than the number says.
+pub(crate) fn counted_keys(a: &mut Args<'_>, missing: fn() -> Reply) -> Result<Vec<Bytes>, Reply> {
     let few = || Reply::err("ERR numkeys should be greater than 0");
     let count = parse_i64(a.next()?).filter(|count| *count > 0).ok_or_else(few)?;
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     if count > a.remaining() {
-        return Err(Reply::syntax());
+        return Err(missing());
     }
     (0..count).map(|_| a.key()).collect()
 }
@@ -395,7 +369,7 @@ type Pop = (Vec<Bytes>, End, usize);
 
 /// Reads `numkeys key [key …] LEFT|RIGHT [COUNT count]`.
 pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
-    Ok((counted_keys(a)?, end(a)?, counted(a)?))
+    Ok((counted_keys(a, Reply::syntax)?, end(a)?, counted(a)?))
 }
 
 fn lmpop(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

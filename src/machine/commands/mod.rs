@@ -48,6 +48,8 @@ mod standby;
 mod streams;
 mod strings;
 mod table;
+#[cfg(test)]
+mod testing;
 mod transfer;
 pub(crate) mod work;
 mod zsets;

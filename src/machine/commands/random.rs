@@ -107,7 +107,7 @@ impl Draw {
     }
 
     /// Draws from a collection whose members are all given.
-    pub(crate) fn of_few(self, mut all: Vec<Pair>, numbers: &mut Numbers) -> Done {
+    fn of_few(self, mut all: Vec<Pair>, numbers: &mut Numbers) -> Done {
         let Some(count) = self.count.filter(|count| *count >= 0) else {
             let len = all.len();
             return self.with_duplicates(|numbers| Some(all[numbers.below(len)].clone()), numbers);
@@ -122,14 +122,19 @@ impl Draw {
         Ok(self.reply(all))
     }
 
-    /// Draws from a large collection of `len` members: `all` iterates over them, and `one` returns a random one.
-    pub(crate) fn of_many<I: Iterator<Item = Pair>>(
+    /// Draws from a collection, over which `all` iterates. `large` has its members unless it is packed, and `pair` replies one of those.
+    pub(crate) fn of<V: MemberValue, I: Iterator<Item = Pair>>(
         self,
-        len: usize,
         all: impl FnOnce() -> I,
-        one: impl Fn(&mut Numbers) -> Option<Pair>,
+        large: Option<&Members<V>>,
+        pair: impl Fn(&Blob, &V) -> Pair,
         numbers: &mut Numbers,
     ) -> Done {
+        let Some(members) = large else {
+            return self.of_few(all().collect(), numbers);
+        };
+        let len = members.len();
+        let one = |numbers: &mut Numbers| numbers.member(members).map(|(name, value)| pair(name, value));
         let Some(count) = self.count.filter(|count| *count >= 0) else {
             return self.with_duplicates(one, numbers);
         };

@@ -2,17 +2,16 @@
 
 use bytes::Bytes;
 
-use super::Done;
 use super::algebra::{Algebra, Combination, Member};
-use super::args::{Args, parse_i64};
+use super::args::Args;
 use super::bounded::{self, Out};
-use super::lists::positive;
+use super::lists::{counted_keys, not_negative, positive};
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
+use super::{Done, View};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
-use crate::values::ValueRef;
-use crate::values::{Item, Kind, Value, set};
+use crate::values::{Blob, Item, Kind, Value, ValueRef, set};
 use quorate_base::Reply;
 
 commands! {
@@ -73,60 +72,68 @@ commands! {
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
     "sinter" "Returns the intersection of sets." {
-        run: Called(sinter), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Inter)),
+        arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
         examples: "flat: set few; linear: set set2; linear: (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "sintercard" "Returns the number of members of the intersection of sets." {
-        run: Called(sintercard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| cardinality(view, a, Algebra::Inter)),
+        arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
         examples: "flat: 2 set set2 LIMIT 10; linear: 2 set set2; linear: N (set:#)",
         since: Rules::FIRST, version: "7.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunion" "Returns the union of sets." {
-        run: Called(sunion), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Union)),
+        arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
         examples: "linear: set set2; linear: (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "sdiff" "Returns the difference of sets." {
-        run: Called(sdiff), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Diff)), arity: -2, keys: At(&[keys_from(1, -1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         examples: "flat: few set; linear: set set2; linear: set (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output_order")],
         docs: AS_REDIS,
     }
     "sinterstore" "Stores the intersection of sets in a key." {
-        run: Called(sinterstore), arity: -3, keys: At(&[key_at(1, "RW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Inter)),
+        arity: -3, keys: At(&[key_at(1, "RW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sinterstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| intersecting(it, all, 1)),
         examples: "flat: new set few; linear: new set set2; linear: new (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunionstore" "Stores the union of sets in a key." {
-        run: Called(sunionstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Union)),
+        arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
         examples: "linear: new set set2; linear: new (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sdiffstore" "Stores the difference of sets in a key." {
-        run: Called(sdiffstore), arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Diff)),
+        arity: -3, keys: At(&[key_at(1, "OW update"), keys_from(2, -1, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::SET, "sdiffstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| subtracting(it, all, 1)),
         examples: "flat: new few set; linear: new set set2; linear: new set2 (set:#)",
         since: Rules::FIRST, version: "1.0.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sdiffcard" "Returns the number of members of the difference of sets." {
-        run: Called(sdiffcard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| cardinality(view, a, Algebra::Diff)),
+        arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         examples: "linear: 2 set set2; linear: N+1 set (set:#)",
         since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
     }
     "sunioncard" "Returns the number of members of the union of sets." {
-        run: Called(sunioncard), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| cardinality(view, a, Algebra::Union)),
+        arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
         examples: "linear: 2 set set2; linear: N (set:#)",
         since: Rules::FIRST, version: "8.10.0", group: "set", acl: &[Sets, Slow], tags: &[], docs: AS_REDIS,
@@ -138,8 +145,6 @@ commands! {
         since: Rules::FIRST, version: "2.8.0", group: "set", acl: &[Sets, Slow], tags: &[Tip("nondeterministic_output")], docs: AS_REDIS,
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Set)
@@ -259,16 +264,8 @@ fn srandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(draw.nothing());
     };
     let all = || set::iter(value).map(|item| (bulk(item), Reply::Nil));
-    match set::large(value) {
-        None => draw.of_few(all().collect(), &mut numbers),
-        Some(members) => {
-            let one = |numbers: &mut Numbers| {
-                let (name, ()) = numbers.member(members)?;
-                Some((bulk(Item::Blob(name)), Reply::Nil))
-            };
-            draw.of_many(members.len(), all, one, &mut numbers)
-        }
-    }
+    let one = |name: &Blob, (): &()| (Reply::Bulk(name.to_bytes()), Reply::Nil);
+    draw.of(all, set::large(value), one, &mut numbers)
 }
 
 fn combined<'a>(
@@ -322,42 +319,11 @@ pub(crate) fn replace(view: View<'_, '_>, to: &Bytes, result: Value) -> Reply {
     Reply::count(len)
 }
 
-fn sinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Inter)
-}
-
-fn sunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Union)
-}
-
-fn sdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Diff)
-}
-
-fn sinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Inter)
-}
-
-fn sunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Union)
-}
-
-fn sdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Diff)
-}
-
 /// Reads the arguments of `SINTERCARD` and its like: the keys, and the limit. `approximates`: `APPROX` is allowed. The count is exact with
 /// it, too.
 fn cardinality_args(a: &mut Args<'_>, approximates: bool) -> Result<(Vec<Bytes>, usize), Reply> {
-    let few = || Reply::err("ERR numkeys should be greater than 0");
-    let count = parse_i64(a.next()?).filter(|count| *count > 0).ok_or_else(few)?;
-    let count = usize::try_from(count).unwrap_or(usize::MAX);
-    if count > a.remaining() {
-        return Err(Reply::err(
-            "ERR Number of keys can't be greater than number of args",
-        ));
-    }
-    let keys = (0..count).map(|_| a.key()).collect::<Result<Vec<_>, _>>()?;
+    let missing = || Reply::err("ERR Number of keys can't be greater than number of args");
+    let keys = counted_keys(a, missing)?;
     let mut most = usize::MAX;
     while let Some(word) = a.word() {
         match word.as_str() {
@@ -371,8 +337,7 @@ fn cardinality_args(a: &mut Args<'_>, approximates: bool) -> Result<(Vec<Bytes>,
 
 /// Parses the limit of `SINTERCARD` and `ZINTERCARD`; 0 means that there is none.
 pub(crate) fn limit(text: &[u8]) -> Result<usize, Reply> {
-    let given = parse_i64(text).and_then(|limit| usize::try_from(limit).ok());
-    let given = given.ok_or_else(|| Reply::err("ERR LIMIT can't be negative"))?;
+    let given = not_negative(text, "LIMIT")?;
     Ok(if given == 0 { usize::MAX } else { given })
 }
 
@@ -383,36 +348,11 @@ fn cardinality(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     ))
 }
 
-fn sintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    cardinality(view, a, Algebra::Inter)
-}
-
-fn sdiffcard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    cardinality(view, a, Algebra::Diff)
-}
-
-fn sunioncard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    cardinality(view, a, Algebra::Union)
-}
-
 fn sscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
-    scan(
-        a,
-        view.rules(),
-        read(view, &key),
-        |value, cursor, count| match set::large(value) {
-            None => Scanned::all(set::iter(value).map(|item| (item.to_bytes(), None))),
-            Some(members) => {
-                let (page, next) = members.page(cursor, count);
-                Scanned {
-                    found: page
-                        .into_iter()
-                        .map(|(name, ())| (name.to_bytes(), None))
-                        .collect(),
-                    next,
-                }
-            }
-        },
-    )
+    let page = |value: ValueRef<'_>, cursor, count| match set::large(value) {
+        None => Scanned::all(set::iter(value).map(|item| (item.to_bytes(), None))),
+        Some(members) => Scanned::page(members, cursor, count, |()| None),
+    };
+    scan(a, view.rules(), read(view, &key), page)
 }

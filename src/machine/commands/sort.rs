@@ -295,22 +295,25 @@ fn sort(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     Sort::parse(a)?.run(view)
 }
 
-/// The destination key, if the result is stored.
-fn stored(args: &[Bytes]) -> Option<&Bytes> {
-    let mut at = 1;
-    let mut to = None;
-    while let Some(word) = args.get(at) {
-        at += match word.to_ascii_uppercase().as_slice() {
+/// The positions of the arguments of these options.
+fn places_of(options: &[&[u8]], args: &[Bytes]) -> Vec<usize> {
+    let (mut at, mut places) = (1, Vec::new());
+    while let Some(word) = args.get(at).map(|word| word.to_ascii_uppercase()) {
+        if options.contains(&&word[..]) {
+            places.push(at + 1);
+        }
+        at += match &word[..] {
             b"LIMIT" => 3,
-            b"GET" | b"BY" => 2,
-            b"STORE" => {
-                to = args.get(at + 1);
-                2
-            }
+            b"GET" | b"BY" | b"STORE" => 2,
             _ => 1,
         };
     }
-    to
+    places
+}
+
+/// The destination key, if the result is stored.
+fn stored(args: &[Bytes]) -> Option<&Bytes> {
+    args.get(places_of(&[b"STORE"], args).pop()?)
 }
 
 /// The key to sort, and the destination key if there is one.
@@ -320,23 +323,8 @@ pub(crate) fn keys(args: &[Bytes]) -> SmallVec<&Bytes, 2> {
 
 /// The positions of the patterns that refer to keys.
 pub(crate) fn patterns(args: &[Bytes]) -> Vec<usize> {
-    let mut at = 1;
-    let mut places = Vec::new();
-    while let Some(word) = args.get(at) {
-        at += match word.to_ascii_uppercase().as_slice() {
-            b"LIMIT" => 3,
-            b"GET" | b"BY" => {
-                places.extend(
-                    args.get(at + 1)
-                        .filter(|pattern| pattern.contains(&b'*'))
-                        .map(|_| at + 1),
-                );
-                2
-            }
-            b"STORE" => 2,
-            _ => 1,
-        };
-    }
+    let mut places = places_of(&[b"GET", b"BY"], args);
+    places.retain(|at| args.get(*at).is_some_and(|pattern| pattern.contains(&b'*')));
     places
 }
 

@@ -193,18 +193,10 @@ fn parse_set(args: &mut Args<'_>) -> Result<Command, Reply> {
                 return Err(Reply::syntax());
             }
             condition = Some(next);
-            continue;
-        }
-        let next = match word.as_str() {
-            "GET" => {
-                set.reply = SetReply::Old;
-                continue;
-            }
-            "KEEPTTL" => ExpiryOption::Keep,
-            other => ExpiryOption::take(other, args)?.ok_or_else(Reply::syntax)?,
-        };
-        if expiry.replace(next).is_some_and(|before| !before.same(&next)) {
-            return Err(Reply::syntax());
+        } else if word == "GET" {
+            set.reply = SetReply::Old;
+        } else {
+            expiry = Some(ExpiryOption::take(&word, "KEEPTTL", expiry, args)?);
         }
     }
     set.condition = condition.unwrap_or(SetCondition::Always);
@@ -253,30 +245,15 @@ fn parse_get_ex(args: &mut Args<'_>) -> Result<Command, Reply> {
     let key = args.key()?;
     let mut expiry: Option<ExpiryOption<'_>> = None;
     while let Some(word) = args.word() {
-        let next = match word.as_str() {
-            "PERSIST" => ExpiryOption::Persist,
-            other => ExpiryOption::take(other, args)?.ok_or_else(Reply::syntax)?,
-        };
-        if expiry.replace(next).is_some_and(|before| !before.same(&next)) {
-            return Err(Reply::syntax());
-        }
+        expiry = Some(ExpiryOption::take(&word, "PERSIST", expiry, args)?);
     }
     // Redis looks up the key before it parses the time, so an invalid time is an error only if the key exists.
-    Ok(
-        match expiry.map_or(Ok(Expiry::Keep), |option| option.expiry(args.name())) {
-            Ok(expiry) => Command::GetEx {
-                key,
-                expiry,
-                refuse: None,
-            },
-            Err(Reply::Error(text)) => Command::GetEx {
-                key,
-                expiry: Expiry::Never,
-                refuse: Some(text),
-            },
-            Err(other) => return Err(other),
-        },
-    )
+    let (expiry, refuse) = match expiry.map_or(Ok(Expiry::Keep), |option| option.expiry(args.name())) {
+        Ok(expiry) => (expiry, None),
+        Err(Reply::Error(text)) => (Expiry::Never, Some(text)),
+        Err(other) => return Err(other),
+    };
+    Ok(Command::GetEx { key, expiry, refuse })
 }
 
 fn parse_pairs(args: &mut Args<'_>) -> Result<Vec<(Bytes, Bytes)>, Reply> {

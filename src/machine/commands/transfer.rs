@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::args::Args;
 use super::lists::{counted, counted_keys};
-use quorate_base::Events;
+use quorate_base::{Events, Reply};
 
 /// What such a command does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -95,7 +95,7 @@ pub(super) fn pop_one(args: &[Bytes], side: Side) -> Option<Transfer<'_>> {
 pub(super) fn pop_many(args: &[Bytes], sides: Words) -> Option<Transfer<'_>> {
     let mut rest = Args::new("", args);
     Some(Transfer::Pop {
-        keys: args.get(1..=counted_keys(&mut rest).ok()?.len())?,
+        keys: args.get(1..=counted_keys(&mut rest, Reply::syntax).ok()?.len())?,
         side: Side::named(rest.next().ok()?, sides)?,
         count: Some(counted(&mut rest).ok()?),
     })

@@ -8,16 +8,15 @@ pub(crate) mod ranges;
 
 use bytes::Bytes;
 
-use super::Done;
 use super::args::{Args, wrong_arity};
 use super::float;
 use super::lists::{counted, counted_keys, positive};
 use super::random::{Draw, Numbers};
 use super::scan::members::{Scanned, scan};
+use super::{Done, View};
 use crate::overlay::Overlay;
-use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Item, Kind, Value};
+use crate::values::{Blob, Item, Kind, Value, ValueRef};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 
@@ -59,27 +58,27 @@ commands! {
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zrank" "Returns the rank of a member, from the lowest score on." {
-        run: Called(zrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| rank(view, a, false)), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
         examples: "flat: zset mN/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
         docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
     }
     "zrevrank" "Returns the rank of a member, from the highest score on." {
-        run: Called(zrevrank), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| rank(view, a, true)), arity: -3, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
         examples: "flat: zset mN/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[],
         docs: "arguments key,key,#0 member,string withscore,pure-token,=WITHSCORE,+7.2.0,?",
     }
     "zpopmin" "Returns and removes the members with the lowest scores." {
-        run: Called(zpopmin), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        run: Called(|view, a| pop(view, a, false)), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zpopmin"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
         examples: "flat: zset; linear: zset N/2",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zpopmax" "Returns and removes the members with the highest scores." {
-        run: Called(zpopmax), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
+        run: Called(|view, a| pop(view, a, true)), arity: -2, keys: At(&[key_at(1, "RW access delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zpopmax"), Verbatim), misses: NoKey, reply: OneOrCount, work: Handles(Count),
         examples: "flat: zset; linear: zset N/2",
         since: Rules::FIRST, version: "5.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
@@ -106,8 +105,6 @@ commands! {
         docs: "arguments key,key,#0 cursor,integer pattern,pattern,=MATCH,? count,integer,=COUNT,? noscores,pure-token,=NOSCORES,+8.0.0,?",
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 pub(crate) fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<ValueRef<'a>>, Reply> {
     view.collection(key, Kind::Zset)
@@ -333,14 +330,6 @@ fn rank(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-fn zrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    rank(view, a, false)
-}
-
-fn zrevrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    rank(view, a, true)
-}
-
 /// Removes up to `count` members from one end, and returns them with their scores.
 pub(crate) fn take(
     view: View<'_, '_>,
@@ -381,20 +370,12 @@ fn pop(view: View<'_, '_>, a: &mut Args<'_>, from_top: bool) -> Done {
     })
 }
 
-fn zpopmin(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop(view, a, false)
-}
-
-fn zpopmax(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    pop(view, a, true)
-}
-
 /// The keys to pop from, whether to pop the highest scores, and the number of members.
 type Pop = (Vec<Bytes>, bool, usize);
 
 /// Reads `numkeys key [key …] MIN|MAX [COUNT count]`.
 pub(crate) fn popping(a: &mut Args<'_>) -> Result<Pop, Reply> {
-    let keys = counted_keys(a)?;
+    let keys = counted_keys(a, Reply::syntax)?;
     let from_top = match a.word().as_deref() {
         Some("MIN") => false,
         Some("MAX") => true,
@@ -432,40 +413,19 @@ fn zrandmember(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(draw.nothing());
     };
     let all = || zset::iter(value).map(pair);
-    match zset::large(value) {
-        None => draw.of_few(all().collect(), &mut numbers),
-        Some(members) => {
-            let one = |numbers: &mut Numbers| {
-                let (name, score) = numbers.member(members)?;
-                Some(pair((Item::Blob(name), *score)))
-            };
-            draw.of_many(members.len(), all, one, &mut numbers)
-        }
-    }
+    let one = |name: &Blob, score: &Score| pair((Item::Blob(name), *score));
+    draw.of(all, zset::large(value), one, &mut numbers)
 }
 
 fn zscan(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     // Scans reply scores as text even in RESP3.
     let text = |score: Score| Some(Reply::bulk(quorate_base::float::general(score.into_inner())));
-    scan(
-        a,
-        view.rules(),
-        read(view, &key),
-        |value, cursor, count| match zset::large(value) {
-            None => Scanned::all(zset::iter(value).map(|(item, score)| (item.to_bytes(), text(score)))),
-            Some(members) => {
-                let (page, next) = members.page(cursor, count);
-                let page = page.into_iter();
-                Scanned {
-                    found: page
-                        .map(|(name, score)| (name.to_bytes(), text(*score)))
-                        .collect(),
-                    next,
-                }
-            }
-        },
-    )
+    let page = |value: ValueRef<'_>, cursor, count| match zset::large(value) {
+        None => Scanned::all(zset::iter(value).map(|(item, score)| (item.to_bytes(), text(score)))),
+        Some(members) => Scanned::page(members, cursor, count, |score| text(*score)),
+    };
+    scan(a, view.rules(), read(view, &key), page)
 }
 
 fn event_of_zadd(args: &[Bytes]) -> &'static str {

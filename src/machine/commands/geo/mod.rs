@@ -33,7 +33,8 @@ commands! {
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
     }
     "geopos" "Returns longitude and latitude of members." {
-        run: Called(geopos), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| of_members(view, a, &Reply::NilArray, coordinates)),
+        arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
         examples: "flat: geo m#; linear: geo (m#)",
         since: Rules::FIRST, version: "3.2.0", group: "geo", acl: &[Geo, Slow], tags: &[], docs: AS_REDIS,
@@ -136,8 +137,4 @@ fn of_members(view: View<'_, '_>, a: &mut Args<'_>, missing: &Reply, show: impl 
 
 fn geohash(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     of_members(view, a, &Reply::Nil, |point| Reply::bulk(point.letters()))
-}
-
-fn geopos(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    of_members(view, a, &Reply::NilArray, coordinates)
 }

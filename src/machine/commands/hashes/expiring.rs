@@ -472,22 +472,9 @@ pub(crate) fn only_gets(args: &[Bytes]) -> bool {
 mod tests {
     use super::*;
     use crate::commands::parsed;
+    use crate::commands::testing::words;
     use crate::keyspace::Keyspace;
     use crate::overlay::Overlay;
-
-    fn shown(reply: &Reply) -> String {
-        let joined = |all: Vec<String>| all.join(" ");
-        match reply {
-            Reply::Int(number) => number.to_string(),
-            Reply::Bulk(bytes) => String::from_utf8_lossy(bytes).into_owned(),
-            Reply::Simple(text) => text.to_string(),
-            Reply::Error(text) => text.clone(),
-            Reply::Nil => "nil".into(),
-            Reply::Array(all) => joined(all.iter().map(shown).collect()),
-            Reply::Map(pairs) => joined(pairs.iter().flat_map(|(k, v)| [shown(k), shown(v)]).collect()),
-            other => format!("{other:?}"),
-        }
-    }
 
     /// Runs commands, each at a time in milliseconds, and compares their replies.
     fn check(steps: &[(Millis, &str, &str)]) {
@@ -497,7 +484,7 @@ mod tests {
                 keyspace.edit(key, 1, |value| ((), value.drop_expired(*now) > 0));
             }
             let reply = parsed(command).run(&mut Overlay::direct(&mut keyspace, 1, *now, 1));
-            assert_eq!(shown(&reply), *expected, "{command}");
+            assert_eq!(words(&reply), *expected, "{command}");
             assert_eq!(keyspace.digest(), keyspace.digest_by_walk(), "{command}");
             assert_eq!(keyspace.bytes(), keyspace.bytes_by_walk(), "{command}");
         }
@@ -593,10 +580,10 @@ mod tests {
         let arity = "ERR wrong number of arguments for 'hsetex' command";
         check(&[
             (1, "SET h 1", "OK"),
-            (1, "HEXPIRE h x FIELDS 1 a", &shown(&Reply::wrong_type())),
-            (1, "HSETEX h FIELDS 1 a 1", &shown(&Reply::wrong_type())),
+            (1, "HEXPIRE h x FIELDS 1 a", &words(&Reply::wrong_type())),
+            (1, "HSETEX h FIELDS 1 a 1", &words(&Reply::wrong_type())),
             (1, "DEL h", "1"),
-            (1, "HEXPIRE h x FIELDS 1 a", &shown(&Reply::not_an_integer())),
+            (1, "HEXPIRE h x FIELDS 1 a", &words(&Reply::not_an_integer())),
             (
                 1,
                 "HEXPIRE h -1 FIELDS 1 a",

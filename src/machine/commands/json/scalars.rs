@@ -13,19 +13,20 @@ commands! {
         since: Rules::JSON, version: "2.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string",
     }
     "json.numincrby" "Adds to numbers." {
-        run: Called(num_incr_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        run: Called(|view, a| calculate(view, a, Operation::Add)), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.numincrby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
         examples: "flat: json $.n 1; linear: json $.o.* 1; linear: json $.a[*] N",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.nummultby" "Multiplies numbers." {
-        run: Called(num_mult_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        run: Called(|view, a| calculate(view, a, Operation::Multiply)),
+        arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.nummultby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
         examples: "flat: json $.n -1; linear: json $.o.* 2",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
     }
     "json.numpowby" "Raises numbers to a power." {
-        run: Called(num_pow_by), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
+        run: Called(|view, a| calculate(view, a, Operation::Power)), arity: 4, keys: At(&[key_at(1, "RW access update")]), across: OneKey,
         access: Writes(Shrinks, Module("json.numpowby"), Verbatim), misses: NoKey, reply: ByProtocol, work: ONE_PATH,
         examples: "flat: json $.n 0.5; linear: json $.o.* 2",
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[], docs: "arguments key,key,#0 path,string value,double",
@@ -37,18 +38,6 @@ commands! {
         since: Rules::JSON, version: "1.0.0", group: "json", acl: &[Json], tags: &[],
         docs: "arguments key,key,#0 path,string,? value,string",
     }
-}
-
-fn num_incr_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    calculate(view, a, Operation::Add)
-}
-
-fn num_mult_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    calculate(view, a, Operation::Multiply)
-}
-
-fn num_pow_by(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    calculate(view, a, Operation::Power)
 }
 
 /// In RESP2 the reply is JSON text. In RESP3 it is an array of numbers, also for a legacy path.

@@ -48,6 +48,15 @@ pub(crate) fn store_and_issue_cas(view: View<'_, '_>, key: &Bytes, mut item: Ite
     Ok(issued_cas)
 }
 
+/// Writes the item. Returns its new number if the client `asks` for it, and otherwise 0.
+pub(crate) fn store(view: View<'_, '_>, key: &Bytes, item: Item, asks: bool) -> Result<u64, Reply> {
+    if asks {
+        return store_and_issue_cas(view, key, item);
+    }
+    item.put(view, key);
+    Ok(0)
+}
+
 /// The number of an item that the command doesn't change. If the current log entry has changed the item, the number is
 /// stored with it.
 ///

@@ -68,12 +68,7 @@ impl Delta {
 
     fn put(&self, view: View<'_, '_>, item: Item, number: u64, before: i64) -> Done {
         let after = ttl(item.expires, view.now());
-        let cas = if self.tell {
-            cas::store_and_issue_cas(view, &self.key, item)?
-        } else {
-            item.put(view, &self.key);
-            0
-        };
+        let cas = cas::store(view, &self.key, item, self.tell)?;
         Ok(Reply::Array(vec![
             Reply::bulk(number.to_string()),
             cas::reply(cas),

@@ -65,7 +65,7 @@ impl Look {
             let mut item = Item::new(b"", 0, expiry(exptime, now));
             item.won = true;
             let shown = item.clone();
-            let cas = self.put(view, item)?;
+            let cas = cas::store(view, &self.key, item, self.cas)?;
             return Ok(shown.shown(cas, (-1, ttl(shown.expires, now)), WINS));
         };
         let wins = self.wins && !item.won && (item.stale || self.is_due(&item, now));
@@ -87,20 +87,12 @@ impl Look {
             item.expires = expiry(exptime, now);
         }
         let shown = item.clone();
-        let cas = self.put(view, item)?;
+        let cas = cas::store(view, &self.key, item, self.cas)?;
         Ok(shown.shown(cas, (before, ttl(shown.expires, now)), marks))
     }
 
     fn is_due(&self, item: &Item, now: u64) -> bool {
         let due = self.recache.and_then(|exptime| expiry(exptime, now));
         matches!((due, item.expires), (Some(due), Some(at)) if at < due)
-    }
-
-    fn put(&self, view: View<'_, '_>, item: Item) -> Result<u64, Reply> {
-        if self.cas {
-            return cas::store_and_issue_cas(view, &self.key, item);
-        }
-        item.put(view, &self.key);
-        Ok(0)
     }
 }

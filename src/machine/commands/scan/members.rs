@@ -6,15 +6,15 @@ use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64};
 use crate::glob;
-use crate::values::Cursor;
-use crate::values::ValueRef;
+use crate::values::members::MemberValue;
+use crate::values::{Cursor, Members, ValueRef};
 use quorate_base::Reply;
 
 /// The members on a page, each with its value or score if it has one, and the cursor of the next page.
 #[derive(Debug, Default)]
 pub(crate) struct Scanned {
-    pub found: Vec<(Bytes, Option<Reply>)>,
-    pub next: u64,
+    found: Vec<(Bytes, Option<Reply>)>,
+    next: u64,
 }
 
 impl Scanned {
@@ -23,6 +23,23 @@ impl Scanned {
         Scanned {
             found: found.collect(),
             next: 0,
+        }
+    }
+
+    /// A page of a large collection. `with` replies the value or score of a member.
+    pub(crate) fn page<V: MemberValue>(
+        members: &Members<V>,
+        cursor: Cursor,
+        count: usize,
+        with: impl Fn(&V) -> Option<Reply>,
+    ) -> Scanned {
+        let (page, next) = members.page(cursor, count);
+        let found = page
+            .into_iter()
+            .map(|(name, value)| (name.to_bytes(), with(value)));
+        Scanned {
+            found: found.collect(),
+            next,
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::work;
-use super::{View, edit_group, entry, id_reply, ids, no_group, read};
+use super::{View, edit_group, entry, has_group, id_reply, ids, no_group, read};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64, shown};
 use crate::commands::{Done, bounded};
@@ -44,6 +44,18 @@ struct ClaimOptions {
 }
 
 impl ClaimOptions {
+    fn new(view: View<'_, '_>, consumer: Bytes, min_idle: Millis) -> ClaimOptions {
+        ClaimOptions {
+            consumer,
+            min_idle,
+            at: view.now(),
+            times: None,
+            ids_only: false,
+            now: view.now(),
+            rules: view.rules(),
+        }
+    }
+
     /// Records that the consumer has asked for entries. Under older rules, only one that gets some is created.
     fn begin(&self, group: &mut Group) {
         if self.rules >= Rules::QUEUES {
@@ -88,7 +100,7 @@ fn min_idle(a: &mut Args<'_>) -> Result<Millis, Reply> {
 }
 
 pub(super) fn check_group(view: &View<'_, '_>, key: &Bytes, group: &Bytes) -> Result<(), Reply> {
-    let known = read(view, key)?.is_some_and(|stream| stream.group(group).is_some());
+    let known = has_group(view, key, group)?;
     if known { Ok(()) } else { Err(no_group(key, group)) }
 }
 
@@ -148,16 +160,7 @@ fn repeated_bytes(stream: &Stream, ids: &[Id]) -> usize {
 fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
     check_group(&view, &key, &group)?;
-    let now = view.now();
-    let mut claim = ClaimOptions {
-        consumer,
-        min_idle: min_idle(a)?,
-        at: now,
-        times: None,
-        ids_only: false,
-        now,
-        rules: view.rules(),
-    };
+    let mut claim = ClaimOptions::new(view, consumer, min_idle(a)?);
     let mut claimed = Vec::new();
     let first = loop {
         match a.next().ok() {
@@ -192,7 +195,7 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
                     let consumer = Key::from(&claim.consumer[..]);
                     let fresh = Pending {
                         consumer,
-                        at: now,
+                        at: claim.now,
                         times: 1,
                     };
                     taken.extend(claim.take(stream, group, id, &fresh));
@@ -207,16 +210,7 @@ fn xclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn xautoclaim(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group, consumer) = (a.key()?, a.key()?, a.key()?);
-    let now = view.now();
-    let mut claim = ClaimOptions {
-        consumer,
-        min_idle: min_idle(a)?,
-        at: now,
-        times: None,
-        ids_only: false,
-        now,
-        rules: view.rules(),
-    };
+    let mut claim = ClaimOptions::new(view, consumer, min_idle(a)?);
     let start = ids::start(a.next()?)?;
     let mut count = 100;
     while let Some(word) = a.word() {

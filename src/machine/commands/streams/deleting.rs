@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{View, edit, ids, read};
+use super::{View, edit, has_group, ids, read};
 use crate::commands::Done;
 use crate::commands::args::Args;
 use crate::values::stream::{Id, References, Stream};
@@ -109,7 +109,7 @@ fn xdelex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
 
 fn xackdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
-    let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
+    let known = has_group(view, &key, &group)?;
     let deletion = Deletion::parse(a)?;
     if !known {
         return Ok(deletion.all_missing());

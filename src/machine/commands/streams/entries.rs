@@ -36,13 +36,13 @@ commands! {
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Fast], tags: &[], docs: AS_REDIS,
     }
     "xrange" "Returns entries within a range of ids." {
-        run: Called(xrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, false)), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(1, 2, args, all))),
         examples: "flat: stream N/2 + COUNT 10; linear: stream - +",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
     }
     "xrevrange" "Returns entries within a range of ids, from the last on." {
-        run: Called(xrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, true)), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Part(|args, all| work::between(2, 1, args, all))),
         examples: "flat: stream + - COUNT 10; linear: stream + -",
         since: Rules::FIRST, version: "5.0.0", group: "stream", acl: &[Streams, Slow], tags: &[], docs: AS_REDIS,
@@ -249,11 +249,7 @@ fn xdel(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     if read(view, &key)?.is_none() {
         return Ok(Reply::Int(0));
     }
-    let ids: Vec<Id> = a
-        .all()
-        .iter()
-        .map(|id| ids::exact(id, 0))
-        .collect::<Result<_, _>>()?;
+    let ids = ids::all_exact(a.all())?;
     let deleted = edit(view, &key, |stream| {
         let deleted = ids.iter().filter(|id| stream.delete(**id)).count();
         (deleted, deleted > 0)
@@ -291,14 +287,6 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, reverse: bool) -> Done {
         bounded::replies(view.rules(), stream.range(from..=to).take(most).map(show))
     };
     entries.map(Reply::Array)
-}
-
-fn xrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, false)
-}
-
-fn xrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, true)
 }
 
 fn count_of(text: &Bytes, name: &str) -> Result<u64, Reply> {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::work;
-use super::{View, edit, edit_group, id_reply, ids, no_group, progress, read, times};
+use super::{View, edit, edit_group, has_group, id_reply, ids, no_group, progress, read, times};
 use crate::Rules;
 use crate::commands::Done;
 use crate::commands::args::{Args, parse_i64, shown, subcommand};
@@ -40,6 +40,13 @@ pub(super) fn wrong_arguments(a: &Args<'_>, given: &[u8]) -> Reply {
     let (given, name) = (shown(given), a.name().to_ascii_uppercase());
     Reply::err(format!(
         "ERR unknown subcommand or wrong number of arguments for '{given}'. Try {name} HELP."
+    ))
+}
+
+pub(super) fn unknown_group(key: &[u8], group: &[u8]) -> Reply {
+    let (key, group) = (shown(split(key).1), shown(group));
+    Reply::err(format!(
+        "NOGROUP No such consumer group '{group}' for key name '{key}'"
     ))
 }
 
@@ -158,10 +165,7 @@ fn xgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         return Ok(Reply::Int(i64::from(there)));
     }
     if stream.group(&group).is_none() {
-        let (key, group) = (shown(split(&key).1), shown(&group));
-        return Err(Reply::err(format!(
-            "NOGROUP No such consumer group '{group}' for key name '{key}'"
-        )));
+        return Err(unknown_group(&key, &group));
     }
     let (now, rules) = (view.now(), view.rules());
     let (consumer, position) = match position {
@@ -209,15 +213,10 @@ fn create(view: View<'_, '_>, key: &Bytes, group: &Bytes, position: &Position) -
 
 fn xack(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (key, group) = (a.key()?, a.key()?);
-    let known = read(view, &key)?.is_some_and(|stream| stream.group(&group).is_some());
-    if !known {
+    if !has_group(view, &key, &group)? {
         return Ok(Reply::Int(0));
     }
-    let ids: Vec<Id> = a
-        .all()
-        .iter()
-        .map(|id| ids::exact(id, 0))
-        .collect::<Result<_, _>>()?;
+    let ids = ids::all_exact(a.all())?;
     let acknowledged = edit(view, &key, |stream| {
         let acknowledge =
             |_: &Stream, group: &mut Group| ids.iter().filter(|id| group.acknowledge(**id)).count();

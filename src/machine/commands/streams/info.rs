@@ -2,14 +2,13 @@
 
 use bytes::Bytes;
 
-use super::groups::wrong_arguments;
+use super::groups::{unknown_group, wrong_arguments};
 use super::work;
 use super::{View, entry, id_reply, progress, read, times};
 use crate::Rules;
 use crate::commands::Done;
-use crate::commands::args::{Args, parse_i64, shown, subcommand};
+use crate::commands::args::{Args, parse_i64, subcommand};
 use crate::values::stream::{Consumer, Group, Id, Stream};
-use quorate_base::database::split;
 use quorate_base::{Millis, Reply};
 
 commands! {
@@ -108,12 +107,8 @@ fn xinfo(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
         }
         "consumers" => {
             let group_name = a.next()?;
-            let group = stream.group(group_name).ok_or_else(|| {
-                let (key, group) = (shown(split(&key).1), shown(group_name));
-                Reply::err(format!(
-                    "NOGROUP No such consumer group '{group}' for key name '{key}'"
-                ))
-            })?;
+            let group = stream.group(group_name);
+            let group = group.ok_or_else(|| unknown_group(&key, group_name))?;
             let consumers = group.consumers().map(|(consumer_name, consumer)| {
                 let mut fields = vec![
                     field("name", name(consumer_name)),

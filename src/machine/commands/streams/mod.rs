@@ -23,6 +23,7 @@ mod work;
 
 use bytes::Bytes;
 
+use super::View;
 use crate::Rules;
 use crate::commands::args::shown;
 use crate::overlay::Overlay;
@@ -39,8 +40,6 @@ pub use producing::message_id;
 pub(crate) use progress::added_up_to;
 pub use reading::has_block_option;
 
-type View<'a, 'b> = &'a mut Overlay<'b>;
-
 /// Refuses a command for queues under older rules. Leaders refuse to log it then, but scripts run their commands at a gateway.
 fn needs_queues(view: &Overlay<'_>) -> Result<(), Reply> {
     if view.rules() < Rules::QUEUES {
@@ -51,6 +50,10 @@ fn needs_queues(view: &Overlay<'_>) -> Result<(), Reply> {
 
 fn read<'a>(view: &'a Overlay<'_>, key: &Bytes) -> Result<Option<&'a Stream>, Reply> {
     Ok(view.collection(key, Kind::Stream)?.and_then(stream::of))
+}
+
+fn has_group(view: &Overlay<'_>, key: &Bytes, group: &[u8]) -> Result<bool, Reply> {
+    Ok(read(view, key)?.is_some_and(|stream| stream.group(group).is_some()))
 }
 
 /// Changes the stream at a key. `edit` also returns whether it has changed anything. `None` if there is no stream.
@@ -69,8 +72,7 @@ fn edit_group<R>(
     group: &[u8],
     change: impl FnOnce(&Stream, &mut Group) -> R,
 ) -> Result<Option<R>, Reply> {
-    let known = read(view, key)?.is_some_and(|stream| stream.group(group).is_some());
-    if !known {
+    if !has_group(view, key, group)? {
         return Ok(None);
     }
     let changed = edit(view, key, |stream| (stream.edit_group(group, change), true))?;

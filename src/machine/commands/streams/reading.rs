@@ -7,7 +7,7 @@ use super::delivering::{Consumer, Room};
 use super::feeds::{check_pending, check_position};
 use super::info::LAST;
 use super::work;
-use super::{View, edit_group, entry, ids, no_group, read};
+use super::{View, edit_group, entry, has_group, ids, no_group, read};
 use crate::Rules;
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::blocking::{Need, Waits};
@@ -297,9 +297,7 @@ impl Command {
         let spec = table::find(name.as_bytes()).ok_or_else(Reply::syntax)?;
         table::parse(spec, &args)
     }
-}
 
-impl Command {
     /// For `XREADGROUP`: commands that show, for each of its streams in order, whether it fails there. None for other
     /// commands. [`Command::first_failure`] needs their replies.
     #[must_use]
@@ -429,8 +427,7 @@ fn xreadgroup(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     };
     // Checks all streams before it reads one, because an error must not deliver anything.
     for (key, from) in &reading.streams {
-        let known = read(view, key)?.is_some_and(|stream| stream.group(group).is_some());
-        if !known {
+        if !has_group(view, key, group)? {
             return Err(in_group(no_group(key, group)));
         }
         let is_new = from.clone()? == From::New;

@@ -15,14 +15,14 @@ use quorate_base::limits::BULK_BYTES_MAX;
 
 commands! {
     "bitfield" "Reads, sets and adds to numbers of any width in a string." {
-        run: Called(bitfield), arity: -2, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
+        run: Called(|view, a| run(view, a, false)), arity: -2, keys: At(&[key_at(1, "RW access update variable_flags")]), across: OneKey,
         access: Writes(Amplifies, IfChanged(Events::STRING, "setbit"), Verbatim), misses: EachKeyIf(only_gets), reply: ShortOrLimit,
         work: Extends(|it| written_len(it.args()).unwrap_or(0)),
         examples: "flat: string INCRBY u8 N 1; linear: string (SET u8 # 1); linear: new SET u8 N*512 1",
         since: Rules::FIRST, version: "3.2.0", group: "bitmap", acl: &[Bitmaps, Slow], tags: &[], docs: AS_REDIS,
     }
     "bitfield_ro" "Reads numbers of any width in a string." {
-        run: Called(bitfield_ro), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| run(view, a, true)), arity: -2, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
         examples: "flat: string GET u8 N; linear: string (GET u8 #)",
         since: Rules::FIRST, version: "6.0.0", group: "bitmap", acl: &[Bitmaps, Fast], tags: &[], docs: AS_REDIS,
@@ -237,14 +237,6 @@ fn run(view: View<'_, '_>, a: &mut Args<'_>, read_only: bool) -> Done {
         view.patch_str(&key, len, &parts);
     }
     Ok(Reply::Array(replies))
-}
-
-fn bitfield(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    run(view, a, false)
-}
-
-fn bitfield_ro(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    run(view, a, true)
 }
 
 /// The length that the string needs for the steps that write.

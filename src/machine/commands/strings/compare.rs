@@ -165,34 +165,17 @@ fn digest_of(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands::parsed;
-    use crate::keyspace::Keyspace;
-
-    /// Runs commands one after another, and compares their replies as text.
-    fn replies(lines: &[(&str, &str)]) {
-        let keyspace = Keyspace::default();
-        let mut view = Overlay::new(&keyspace, 1_000_000, 1);
-        for (line, wanted) in lines {
-            let reply = match parsed(line).run(&mut view) {
-                Reply::Bulk(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-                Reply::Simple(text) => text.into_owned(),
-                Reply::Error(text) => text,
-                Reply::Int(number) => number.to_string(),
-                other => format!("{other:?}"),
-            };
-            assert_eq!(reply, *wanted, "{line}");
-        }
-    }
+    use crate::commands::testing::replies;
 
     const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
     #[test]
     fn set_compares_the_current_value() {
         replies(&[
-            ("SET k b IFEQ a", "Nil"),
+            ("SET k b IFEQ a", "nil"),
             ("EXISTS k", "0"),
             ("SET k a IFNE a", "OK"),
-            ("SET k b IFNE a", "Nil"),
+            ("SET k b IFNE a", "nil"),
             ("SET k b IFEQ a GET", "a"),
             ("SET k c IFEQ a GET", "b"),
             ("GET k", "b"),
@@ -209,15 +192,15 @@ mod tests {
         // XXH3 of the empty string, as its reference implementation gives it.
         let empty = "2d06800538d394c2";
         replies(&[
-            ("DIGEST k", "Nil"),
+            ("DIGEST k", "nil"),
             ("SETRANGE k 0 x", "1"),
             ("SET k ", "OK"),
             ("DIGEST k", empty),
             ("SET k a IFDEQ 2D06800538D394C2", "OK"),
-            ("SET k b IFDEQ 2d06800538d394c2", "Nil"),
+            ("SET k b IFDEQ 2d06800538d394c2", "nil"),
             ("SET k b IFDNE 2d06800538d394c2", "OK"),
             ("SET k b IFDNE 1", "ERR must be exactly 16 hexadecimal characters"),
-            ("SET none b IFDEQ 1", "Nil"),
+            ("SET none b IFDEQ 1", "nil"),
             ("DELEX k IFDEQ 2d06800538d394c2", "0"),
             ("DELEX k IFDNE 2d06800538d394c2", "1"),
             ("EXISTS k", "0"),

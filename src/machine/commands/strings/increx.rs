@@ -46,48 +46,21 @@ impl<'a> Wanted<'a> {
     fn parse(a: &mut Args<'a>) -> Result<Wanted<'a>, Reply> {
         let mut wanted = Wanted::default();
         while let Some(word) = a.word() {
-            let fits = match word.as_str() {
+            match word.as_str() {
                 "BYINT" | "BYFLOAT" => {
                     let is_float = word == "BYFLOAT";
                     let before = wanted.by.replace((a.value()?, is_float));
-                    before.is_none_or(|(_, before)| before == is_float)
+                    if before.is_some_and(|(_, before)| before != is_float) {
+                        return Err(Reply::syntax());
+                    }
                 }
-                "LBOUND" => {
-                    wanted.lower = Some(a.value()?);
-                    true
-                }
-                "UBOUND" => {
-                    wanted.upper = Some(a.value()?);
-                    true
-                }
-                "SATURATE" => {
-                    wanted.saturates = true;
-                    true
-                }
-                "NX" | "XX" => {
-                    let exists = word == "XX";
-                    wanted
-                        .exists
-                        .replace(exists)
-                        .is_none_or(|before| before == exists)
-                }
-                "ENX" => {
-                    wanted.keeps_first = true;
-                    true
-                }
-                other => {
-                    let next = match other {
-                        "PERSIST" => ExpiryOption::Persist,
-                        _ => ExpiryOption::take(other, a)?.ok_or_else(Reply::syntax)?,
-                    };
-                    wanted
-                        .expiry
-                        .replace(next)
-                        .is_none_or(|before| before.same(&next))
-                }
-            };
-            if !fits {
-                return Err(Reply::syntax());
+                "LBOUND" => wanted.lower = Some(a.value()?),
+                "UBOUND" => wanted.upper = Some(a.value()?),
+                "SATURATE" => wanted.saturates = true,
+                "NX" if wanted.exists != Some(true) => wanted.exists = Some(false),
+                "XX" if wanted.exists != Some(false) => wanted.exists = Some(true),
+                "ENX" => wanted.keeps_first = true,
+                other => wanted.expiry = Some(ExpiryOption::take(other, "PERSIST", wanted.expiry, a)?),
             }
         }
         match wanted.expiry {
@@ -234,28 +207,7 @@ fn increx(view: &mut Overlay<'_>, a: &mut Args<'_>) -> Done {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::commands::parsed;
-    use crate::keyspace::Keyspace;
-
-    /// Runs commands one after another. Numbers in a reply are joined by spaces.
-    fn replies(lines: &[(&str, &str)]) {
-        let keyspace = Keyspace::default();
-        let mut view = Overlay::new(&keyspace, 1_000_000, 1);
-        let text = |reply: &Reply| match reply {
-            Reply::Int(number) => number.to_string(),
-            Reply::Number(text) => String::from_utf8_lossy(text).into_owned(),
-            Reply::Error(text) => text.clone(),
-            other => format!("{other:?}"),
-        };
-        for (line, wanted) in lines {
-            let reply = match parsed(line).run(&mut view) {
-                Reply::Array(both) => both.iter().map(text).collect::<Vec<_>>().join(" "),
-                other => text(&other),
-            };
-            assert_eq!(reply, *wanted, "{line}");
-        }
-    }
+    use crate::commands::testing::replies;
 
     #[test]
     fn integers_stay_within_their_bounds() {

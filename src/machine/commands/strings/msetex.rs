@@ -44,19 +44,10 @@ impl Options {
         let mut exist = None;
         let mut expiry: Option<ExpiryOption<'_>> = None;
         while let Some(word) = a.word() {
-            let next = match word.as_str() {
-                "NX" | "XX" => {
-                    let wanted = word == "XX";
-                    if exist.replace(wanted).is_some_and(|before| before != wanted) {
-                        return Err(Reply::syntax());
-                    }
-                    continue;
-                }
-                "KEEPTTL" => ExpiryOption::Keep,
-                other => ExpiryOption::take(other, a)?.ok_or_else(Reply::syntax)?,
-            };
-            if expiry.replace(next).is_some_and(|before| !before.same(&next)) {
-                return Err(Reply::syntax());
+            match word.as_str() {
+                "NX" if exist != Some(true) => exist = Some(false),
+                "XX" if exist != Some(false) => exist = Some(true),
+                other => expiry = Some(ExpiryOption::take(other, "KEEPTTL", expiry, a)?),
             }
         }
         let expiry = expiry.map_or(Ok(Expiry::Never), |option| option.expiry(a.name()))?;

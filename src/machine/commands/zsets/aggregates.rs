@@ -4,11 +4,11 @@ use bytes::Bytes;
 
 use super::ranges::listed;
 use crate::Rules;
-use crate::commands::Done;
 use crate::commands::algebra::{Algebra, Combination, Member};
 use crate::commands::args::{Args, parse_i64};
 use crate::commands::bounded::Out;
 use crate::commands::sets::{limit, replace};
+use crate::commands::{Done, View};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
@@ -18,7 +18,7 @@ use quorate_base::Reply;
 
 commands! {
     "zunion" "Returns the union of sorted sets." {
-        run: Called(zunion), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Union)), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Handles(Whole),
         examples: "linear: 2 zset set2 WITHSCORES; linear: N (zset:#) WEIGHTS (#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
@@ -26,7 +26,7 @@ commands! {
             min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
     }
     "zinter" "Returns the intersection of sorted sets." {
-        run: Called(zinter), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Inter)), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| intersecting(it, all, 0)),
         examples: "flat: 2 zset few; linear: 2 zset zset2; linear: N (zset:#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
@@ -34,13 +34,14 @@ commands! {
             min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0) withscores,pure-token,=WITHSCORES,?",
     }
     "zdiff" "Returns the difference of sorted sets." {
-        run: Called(zdiff), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| reply(view, a, Algebra::Diff)), arity: -3, keys: At(&[numkeys_at(1, 1, "RO access")]), across: WholeValues,
         access: Reads, misses: EachKey, reply: AnySize, work: Computed(|it, all| subtracting(it, all, 0)),
         examples: "flat: 2 few zset; linear: 2 zset zset2; linear: N+1 zset (zset:#)",
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zunionstore" "Stores the union of sorted sets in a key." {
-        run: Called(zunionstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Union)),
+        arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zunionstore"), Verbatim), misses: Sources, reply: AnySize, work: Handles(Whole),
         examples: "linear: new 2 zset zset2; linear: new N (zset:#)",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[],
@@ -48,7 +49,8 @@ commands! {
             aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
     }
     "zinterstore" "Stores the intersection of sorted sets in a key." {
-        run: Called(zinterstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Inter)),
+        arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zinterstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| intersecting(it, all, 1)),
         examples: "flat: new 2 zset few; linear: new 2 zset zset2; linear: new N (zset:#)",
@@ -57,7 +59,8 @@ commands! {
             aggregate,oneof,=AGGREGATE,?(sum,pure-token,=SUM min,pure-token,=MIN max,pure-token,=MAX count,pure-token,=COUNT,+8.8.0)",
     }
     "zdiffstore" "Stores the difference of sorted sets in a key." {
-        run: Called(zdiffstore), arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
+        run: Called(|view, a| store(view, a, Algebra::Diff)),
+        arity: -4, keys: At(&[key_at(1, "OW update"), numkeys_at(2, 1, "RO access")]), across: WholeValues,
         access: Writes(Amplifies, Stored(Events::ZSET, "zdiffstore"), Verbatim), misses: Sources, reply: AnySize,
         work: Computed(|it, all| subtracting(it, all, 1)),
         examples: "linear: new 2 zset zset2; linear: new N+1 zset2 (zset:#)",
@@ -70,8 +73,6 @@ commands! {
         since: Rules::FIRST, version: "7.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Aggregate {
@@ -235,30 +236,6 @@ fn store(view: View<'_, '_>, a: &mut Args<'_>, algebra: Algebra) -> Done {
     )?;
     let result = zset::of(found);
     Ok(replace(view, &to, result))
-}
-
-fn zunion(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Union)
-}
-
-fn zinter(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Inter)
-}
-
-fn zdiff(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    reply(view, a, Algebra::Diff)
-}
-
-fn zunionstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Union)
-}
-
-fn zinterstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Inter)
-}
-
-fn zdiffstore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    store(view, a, Algebra::Diff)
 }
 
 fn zintercard(view: View<'_, '_>, a: &mut Args<'_>) -> Done {

@@ -9,8 +9,7 @@ use super::read;
 use crate::Rules;
 use crate::commands::args::{Args, parse_f64, parse_i64};
 use crate::commands::sets::replace;
-use crate::commands::{Done, bounded};
-use crate::overlay::Overlay;
+use crate::commands::{Done, View, bounded};
 use crate::overlay::room::size_of_new;
 use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
@@ -19,7 +18,7 @@ use quorate_base::Reply;
 
 commands! {
     "zrange" "Returns members of a sorted set within a range." {
-        run: Called(zrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, None)), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, None, set))),
         examples: "flat: zset N/2 +inf BYSCORE LIMIT 0 10; linear: zset 0 -1 WITHSCORES",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
@@ -32,71 +31,69 @@ commands! {
         since: Rules::FIRST, version: "6.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrange" "Returns members within a range of ranks, from the highest score on." {
-        run: Called(zrevrange), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, Some((By::Rank, true)))), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Rank, true)), set))),
         examples: "flat: zset 0 9; linear: zset 0 -1",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrangebyscore" "Returns members within a range of scores." {
-        run: Called(zrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, Some((By::Score, false)))), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
         examples: "flat: zset 1 10; linear: zset -inf +inf",
         since: Rules::FIRST, version: "1.0.5", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrangebyscore" "Returns members within a range of scores, from the highest on." {
-        run: Called(zrevrangebyscore), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, Some((By::Score, true)))), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Score, true)), set))),
         examples: "flat: zset N/2 0 LIMIT 0 10; linear: zset +inf -inf",
         since: Rules::FIRST, version: "2.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrangebylex" "Returns members within a range of names." {
-        run: Called(zrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, Some((By::Name, false)))), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
         examples: "flat: lex [mN/2 + LIMIT 0 10; linear: lex - +",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zrevrangebylex" "Returns members within a range of names, from the last on." {
-        run: Called(zrevrangebylex), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| range(view, a, Some((By::Name, true)))), arity: -4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Visits(Part(|args, set| size(args, 1, Some((By::Name, true)), set))),
         examples: "flat: lex [mN/2 - LIMIT 0 10; linear: lex + -",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zcount" "Returns the number of members within a range of scores." {
-        run: Called(zcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| count(view, a, By::Score)), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: Short, work: Arguments,
         examples: "flat: zset 2 N/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zlexcount" "Returns the number of members within a range of names." {
-        run: Called(zlexcount), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
+        run: Called(|view, a| count(view, a, By::Name)), arity: 4, keys: At(&[key_at(1, "RO access")]), across: OneKey,
         access: Reads, misses: EachKey, reply: AnySize, work: Arguments,
         examples: "flat: lex [m2 [mN/2; flat: zset [m2 [mN/2",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Fast], tags: &[], docs: AS_REDIS,
     }
     "zremrangebyrank" "Removes members within a range of ranks." {
-        run: Called(zremrangebyrank), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        run: Called(|view, a| remove(view, a, By::Rank)), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyrank"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Rank, false)), set))),
         examples: "flat: zset 0 0; linear: zset 1 N/2",
         since: Rules::FIRST, version: "2.0.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zremrangebyscore" "Removes members within a range of scores." {
-        run: Called(zremrangebyscore), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        run: Called(|view, a| remove(view, a, By::Score)), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebyscore"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Score, false)), set))),
         examples: "flat: zset # #; linear: zset 2 N/2",
         since: Rules::FIRST, version: "1.2.0", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
     "zremrangebylex" "Removes members within a range of names." {
-        run: Called(zremrangebylex), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
+        run: Called(|view, a| remove(view, a, By::Name)), arity: 4, keys: At(&[key_at(1, "RW delete")]), across: OneKey,
         access: Writes(Shrinks, Each(Events::ZSET, "zremrangebylex"), Verbatim), misses: NoKey, reply: Short,
         work: Handles(Part(|args, set| size(args, 1, Some((By::Name, false)), set))),
         examples: "flat: lex [m# [m#; linear: lex [m2 [mN/2",
         since: Rules::FIRST, version: "2.8.9", group: "sorted-set", acl: &[SortedSets, Slow], tags: &[], docs: AS_REDIS,
     }
 }
-
-type View<'a, 'b> = &'a mut Overlay<'b>;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum By {
@@ -304,30 +301,6 @@ fn range(view: View<'_, '_>, a: &mut Args<'_>, older: Option<(By, bool)>) -> Don
     wanted.reply(read(view, &key)?, view.rules())
 }
 
-fn zrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, None)
-}
-
-fn zrevrange(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, Some((By::Rank, true)))
-}
-
-fn zrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, Some((By::Score, false)))
-}
-
-fn zrevrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, Some((By::Score, true)))
-}
-
-fn zrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, Some((By::Name, false)))
-}
-
-fn zrevrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    range(view, a, Some((By::Name, true)))
-}
-
 fn zrangestore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let (to, from) = (a.key()?, a.key()?);
     let wanted = Wanted::parse(a, None, true)?;
@@ -352,14 +325,6 @@ fn count(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     ))
 }
 
-fn zcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    count(view, a, By::Score)
-}
-
-fn zlexcount(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    count(view, a, By::Name)
-}
-
 fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
     let key = a.key()?;
     let span = Span::parse(by, a.next()?, a.next()?)?;
@@ -371,18 +336,6 @@ fn remove(view: View<'_, '_>, a: &mut Args<'_>, by: By) -> Done {
         (count, count > 0)
     })?;
     Ok(Reply::count(removed.unwrap_or(0)))
-}
-
-fn zremrangebyrank(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    remove(view, a, By::Rank)
-}
-
-fn zremrangebyscore(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    remove(view, a, By::Score)
-}
-
-fn zremrangebylex(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
-    remove(view, a, By::Name)
 }
 
 /// The number of members in the range that follows so many `keys`.
