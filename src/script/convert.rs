@@ -89,6 +89,19 @@ pub(crate) fn located(lua: &Lua, why: &str) -> Error {
     Error::runtime(position + why)
 }
 
+/// The error about a function's argument `place`, counted from 1.
+pub(crate) fn bad_argument(lua: &Lua, function: &str, place: usize, why: &str) -> Error {
+    located(lua, &format!("bad argument #{place} to '{function}' ({why})"))
+}
+
+/// The reason for [`bad_argument`] if the argument is missing or has another type.
+pub(crate) fn expected(kind: &str, found: Option<&Value>) -> String {
+    format!(
+        "{kind} expected, got {}",
+        found.map_or("no value", Value::type_name)
+    )
+}
+
 /// Converts an error that a script has caught with `pcall` to the Lua value that the script sees.
 pub(crate) fn thrown(lua: &Lua, value: Value) -> mlua::Result<Value> {
     let Value::Error(error) = &value else {

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table};
 
-use super::convert::{located, number};
+use super::convert::{bad_argument, expected, located, number};
 
 const MULTIPLIER: u64 = 0x5_deec_e66d;
 const INCREMENT: u64 = 0xb;
@@ -55,8 +55,7 @@ pub(crate) fn functions(lua: &Lua, math: &Table, random: &Rc<Cell<Random>>) -> m
             _ => return Err(located(lua, "wrong number of arguments")),
         };
         if low > high {
-            let why = format!("bad argument #{} to 'random' (interval is empty)", args.len());
-            return Err(located(lua, &why));
+            return Err(bad_argument(lua, "random", args.len(), "interval is empty"));
         }
         let count = high.wrapping_sub(low).wrapping_add(1);
         Ok((unit * f64::from(count)).floor() + f64::from(low))
@@ -74,12 +73,7 @@ pub(crate) fn functions(lua: &Lua, math: &Table, random: &Rc<Cell<Random>>) -> m
 fn integer(lua: &Lua, args: &MultiValue, at: usize, function: &str) -> mlua::Result<i32> {
     let value = args.get(at);
     let Some(number) = value.and_then(number) else {
-        let found = value.map_or("no value", mlua::Value::type_name);
-        let why = format!(
-            "bad argument #{} to '{function}' (number expected, got {found})",
-            at + 1
-        );
-        return Err(located(lua, &why));
+        return Err(bad_argument(lua, function, at + 1, &expected("number", value)));
     };
     // On x86-64, C converts a number beyond 64 bits to the smallest `i64`, whose lowest 32 bits are 0.
     let number = if number.abs() < 9.2e18 { number } else { 0.0 };

@@ -10,7 +10,7 @@
 
 use mlua::{Lua, LuaString, MultiValue, Table, Value};
 
-use super::convert::{located, number as number_of, string_of};
+use super::convert::{bad_argument, expected, located, number as number_of, string_of};
 
 /// Maximum size of an integer.
 const INTEGER_BYTES_MAX: usize = 32;
@@ -60,11 +60,7 @@ impl<'a> Format<'a> {
 
     /// An error about the argument `place`, counted from 1.
     fn argument(&self, place: usize, why: &str) -> mlua::Error {
-        let function = self.function;
-        located(
-            self.lua,
-            &format!("bad argument #{place} to '{function}' ({why})"),
-        )
+        bad_argument(self.lua, self.function, place, why)
     }
 
     /// Reads a number in the format, or returns `otherwise` if there is none.
@@ -156,13 +152,12 @@ impl<'a> Format<'a> {
             clippy::cast_sign_loss,
             reason = "as in C, where it fits; what does not is cut off"
         )]
-        let bytes = match item.letter {
+        let mut bytes = match item.letter {
             b'f' => (number as f32).to_le_bytes().to_vec(),
             b'd' => number.to_le_bytes().to_vec(),
             _ if number < 0.0 => (number as i64).cast_unsigned().to_le_bytes().to_vec(),
             _ => (number as u64).to_le_bytes().to_vec(),
         };
-        let mut bytes = bytes;
         bytes.resize(item.bytes, 0);
         self.ordered(bytes)
     }
@@ -188,20 +183,16 @@ impl<'a> Format<'a> {
 
 /// The argument `place` (counted from 1) as a string.
 fn text(format: &Format<'_>, args: &MultiValue, place: usize) -> mlua::Result<Vec<u8>> {
-    let text = args.get(place - 1).and_then(string_of);
-    text.map(Vec::from).ok_or_else(|| {
-        let found = args.get(place - 1).map_or("no value", Value::type_name);
-        format.argument(place, &format!("string expected, got {found}"))
-    })
+    let value = args.get(place - 1);
+    let text = value.and_then(string_of).map(Vec::from);
+    text.ok_or_else(|| format.argument(place, &expected("string", value)))
 }
 
 /// The argument `place` (counted from 1) as a number.
 fn number(format: &Format<'_>, args: &MultiValue, place: usize) -> mlua::Result<f64> {
-    let number = args.get(place - 1).and_then(number_of);
-    number.ok_or_else(|| {
-        let found = args.get(place - 1).map_or("no value", Value::type_name);
-        format.argument(place, &format!("number expected, got {found}"))
-    })
+    let value = args.get(place - 1);
+    let number = value.and_then(number_of);
+    number.ok_or_else(|| format.argument(place, &expected("number", value)))
 }
 
 /// The first argument, which is the format.

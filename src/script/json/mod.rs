@@ -7,9 +7,9 @@ mod settings;
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use mlua::{Error, Lua, MultiValue, Table, Value};
+use mlua::{Lua, MultiValue, Table, Value};
 
-use super::convert::{located, string_of};
+use super::convert::{bad_argument, expected, string_of};
 use super::memory::converting;
 pub(crate) use settings::Settings;
 
@@ -30,8 +30,7 @@ pub(crate) fn library(lua: &Lua, settings: &Rc<RefCell<Settings>>) -> mlua::Resu
     let decode = lua.create_function(move |lua, args: MultiValue| {
         let value = only(lua, "decode", &args)?;
         let Some(text) = string_of(value) else {
-            let why = format!("string expected, got {}", value.type_name());
-            return Err(bad_argument(lua, "decode", 1, &why));
+            return Err(bad_argument(lua, "decode", 1, &expected("string", Some(value))));
         };
         converting(lua, text.len(), || decode::decode(lua, *own.borrow(), &text))
     })?;
@@ -51,8 +50,4 @@ fn only<'a>(lua: &Lua, function: &str, args: &'a MultiValue) -> mlua::Result<&'a
         (Some(value), 1) => Ok(value),
         _ => Err(bad_argument(lua, function, 1, "expected 1 argument")),
     }
-}
-
-fn bad_argument(lua: &Lua, function: &str, place: usize, why: &str) -> Error {
-    located(lua, &format!("bad argument #{place} to '{function}' ({why})"))
 }

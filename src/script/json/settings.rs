@@ -6,8 +6,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::bad_argument;
-use crate::convert::{argument, number};
+use crate::convert::{argument, bad_argument, expected, number};
 
 /// The settings of one run of a script, or of one `cjson.new()`.
 #[derive(Debug, Clone, Copy)]
@@ -72,7 +71,7 @@ impl Args<'_> {
     fn integer(&self, at: usize, setting: &mut i32, least: i32, most: i32) -> mlua::Result<()> {
         let Some(value) = self.get(at) else { return Ok(()) };
         let Some(wanted) = number(value) else {
-            let why = format!("number expected, got {}", value.type_name());
+            let why = expected("number", Some(value));
             return Err(bad_argument(self.lua, self.function, at + 1, &why));
         };
         #[expect(
@@ -99,7 +98,7 @@ impl Args<'_> {
         }
         let refused = |why: &str| bad_argument(self.lua, self.function, 1, why);
         let Some(name) = argument(value) else {
-            return Err(refused(&format!("string expected, got {}", value.type_name())));
+            return Err(refused(&expected("string", Some(value))));
         };
         let place = options
             .iter()
