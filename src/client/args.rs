@@ -1,5 +1,6 @@
 //! Arguments of commands: what Rust's types are as strings.
 
+use core::fmt::NumBuffer;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::Write;
@@ -16,23 +17,10 @@ pub struct Args {
     pub(super) error: Option<Box<str>>,
 }
 
-/// Digits of the largest `u64`.
-const DIGITS_MAX: usize = 20;
-
 /// Appends a header such as `$3\r\n`. Each request has several, so this avoids the machinery of `write!`.
-pub(super) fn header(out: &mut Vec<u8>, kind: u8, mut number: usize) {
-    let mut digits = [0; DIGITS_MAX];
-    let mut at = DIGITS_MAX;
-    loop {
-        at -= 1;
-        digits[at] = b'0' + (number % 10) as u8;
-        number /= 10;
-        if number == 0 {
-            break;
-        }
-    }
+pub(super) fn header(out: &mut Vec<u8>, kind: u8, number: usize) {
     out.push(kind);
-    out.extend_from_slice(&digits[at..]);
+    out.extend_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 

@@ -54,14 +54,12 @@ impl Reach {
 
     /// The same for another client, with a cache of this size. 0: none.
     pub(crate) fn again(&self, database: u16, cache_bytes: usize) -> Reach {
+        let (network, identity) = (Arc::clone(&self.network), Arc::clone(&self.identity));
         Reach {
-            network: Arc::clone(&self.network),
-            credentials: self.credentials.clone(),
-            identity: Arc::clone(&self.identity),
             database,
             is_importer: self.is_importer,
             cache: (cache_bytes > 0).then(|| Cache::new(cache_bytes)),
-            checks: Checks::default(),
+            ..Reach::new(network, self.credentials.clone(), identity)
         }
     }
 
@@ -110,8 +108,7 @@ impl Connection {
     /// # Errors
     /// [`io::ErrorKind::InvalidInput`] if the user, the password or the database is wrong, so that no other node would accept it.
     pub(crate) async fn open(reach: &Arc<Reach>, address: &str) -> io::Result<Connection> {
-        let opened = timeout(CONNECTING, Connection::log_in(reach, address)).await;
-        let mut connection = opened.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+        let mut connection = timeout(CONNECTING, Connection::log_in(reach, address)).await??;
         if reach.is_importer {
             timeout(CONNECTING, connection.declare_importer()).await??;
         }
@@ -173,20 +170,17 @@ impl Connection {
     /// [`io::ErrorKind::InvalidInput`] if the user has no right to it.
     pub(crate) async fn track(&mut self) -> io::Result<()> {
         let track = Request::read("CLIENT TRACKING").arg("ON");
-        match timeout(CONNECTING, self.ask(&[&track])).await {
-            Ok(Ok(Value::Error(why))) => {
-                let text = String::from_utf8_lossy(&why).into_owned();
-                let is_denied = text.starts_with("NOPERM");
-                let kind = if is_denied {
-                    io::ErrorKind::InvalidInput
-                } else {
-                    io::ErrorKind::Other
-                };
-                Err(io::Error::new(kind, text))
-            }
-            Ok(answer) => answer.map(drop),
-            Err(_) => Err(io::ErrorKind::TimedOut.into()),
-        }
+        let Value::Error(why) = timeout(CONNECTING, self.ask(&[&track])).await?? else {
+            return Ok(());
+        };
+        let text = String::from_utf8_lossy(&why).into_owned();
+        let is_denied = text.starts_with("NOPERM");
+        let kind = if is_denied {
+            io::ErrorKind::InvalidInput
+        } else {
+            io::ErrorKind::Other
+        };
+        Err(io::Error::new(kind, text))
     }
 
     /// Whether the node hasn't closed the connection while nobody used it.

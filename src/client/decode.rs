@@ -77,20 +77,23 @@ fn take(input: &mut BytesMut, length: usize) -> Bytes {
     text
 }
 
+/// Pairs each key with the value that follows it.
+pub(super) fn paired(items: Vec<Value>) -> Vec<(Value, Value)> {
+    let mut items = items.into_iter();
+    let mut pairs = Vec::with_capacity(items.len() / 2);
+    while let (Some(key), Some(value)) = (items.next(), items.next()) {
+        pairs.push((key, value));
+    }
+    pairs
+}
+
 impl Kind {
     fn whole(self, items: Vec<Value>) -> Value {
         match self {
             Kind::Array => Value::Array(items),
             Kind::Set => Value::Set(items),
             Kind::Push => Value::Push(items),
-            Kind::Map => {
-                let mut items = items.into_iter();
-                let mut pairs = Vec::with_capacity(items.len() / 2);
-                while let (Some(key), Some(value)) = (items.next(), items.next()) {
-                    pairs.push((key, value));
-                }
-                Value::Map(pairs)
-            }
+            Kind::Map => Value::Map(paired(items)),
         }
     }
 }

@@ -101,6 +101,8 @@ impl<T: DeserializeOwned> FromReply for Fields<T> {
     }
 }
 
+type Parsed<T> = serde_json::Result<T>;
+
 /// The text of a field, which becomes what the struct wants.
 struct Field(String);
 
@@ -113,7 +115,7 @@ impl IntoDeserializer<'_, serde_json::Error> for Field {
 }
 
 impl Field {
-    fn parsed<T: FromStr>(&self) -> std::result::Result<T, serde_json::Error> {
+    fn parsed<T: FromStr>(&self) -> Parsed<T> {
         let wrong = |_| serde::de::Error::custom(format!("{:?} isn't a number of this type", self.0));
         self.0.parse().map_err(wrong)
     }
@@ -121,7 +123,7 @@ impl Field {
 
 macro_rules! numbers {
     ($($method:ident $visit:ident)*) => {
-        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> std::result::Result<V::Value, serde_json::Error> {
+        $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Parsed<V::Value> {
             visitor.$visit(self.parsed()?)
         })*
     };
@@ -130,10 +132,7 @@ macro_rules! numbers {
 impl<'de> Deserializer<'de> for Field {
     type Error = serde_json::Error;
 
-    fn deserialize_any<V: Visitor<'de>>(
-        self,
-        visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Parsed<V::Value> {
         visitor.visit_string(self.0)
     }
 
@@ -144,10 +143,7 @@ impl<'de> Deserializer<'de> for Field {
         deserialize_f32 visit_f32 deserialize_f64 visit_f64
     }
 
-    fn deserialize_option<V: Visitor<'de>>(
-        self,
-        visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Parsed<V::Value> {
         visitor.visit_some(self)
     }
 
@@ -155,7 +151,7 @@ impl<'de> Deserializer<'de> for Field {
         self,
         _name: &'static str,
         visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    ) -> Parsed<V::Value> {
         visitor.visit_newtype_struct(self)
     }
 
@@ -164,32 +160,22 @@ impl<'de> Deserializer<'de> for Field {
         name: &'static str,
         variants: &'static [&'static str],
         visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    ) -> Parsed<V::Value> {
         if variants.contains(&self.0.as_str()) {
             return StringDeserializer::new(self.0).deserialize_enum(name, variants, visitor);
         }
         tree(&self.0)?.deserialize_enum(name, variants, visitor)
     }
 
-    fn deserialize_seq<V: Visitor<'de>>(
-        self,
-        visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Parsed<V::Value> {
         tree(&self.0)?.deserialize_seq(visitor)
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(
-        self,
-        length: usize,
-        visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, length: usize, visitor: V) -> Parsed<V::Value> {
         tree(&self.0)?.deserialize_tuple(length, visitor)
     }
 
-    fn deserialize_map<V: Visitor<'de>>(
-        self,
-        visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Parsed<V::Value> {
         tree(&self.0)?.deserialize_map(visitor)
     }
 
@@ -198,7 +184,7 @@ impl<'de> Deserializer<'de> for Field {
         name: &'static str,
         fields: &'static [&'static str],
         visitor: V,
-    ) -> std::result::Result<V::Value, serde_json::Error> {
+    ) -> Parsed<V::Value> {
         tree(&self.0)?.deserialize_struct(name, fields, visitor)
     }
 
@@ -207,7 +193,7 @@ impl<'de> Deserializer<'de> for Field {
     }
 }
 
-fn tree(text: &str) -> std::result::Result<Tree, serde_json::Error> {
+fn tree(text: &str) -> Parsed<Tree> {
     serde_json::from_str(text)
 }
 

@@ -1,7 +1,7 @@
 //! Numbers of a client's writes, by which the cluster recognises those that are sent again.
 
+use core::fmt::NumBuffer;
 use std::collections::{BTreeSet, VecDeque};
-use std::io::Write;
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -121,12 +121,7 @@ impl Stamp {
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
         string(out, format!("{:x}", self.id.session).as_bytes());
         for number in [self.id.seq, self.below] {
-            let mut digits = [0; 20];
-            let mut rest = &mut digits[..];
-            // The largest number has 20 digits.
-            let _ = write!(rest, "{number}");
-            let length = 20 - rest.len();
-            string(out, &digits[..length]);
+            string(out, number.format_into(&mut NumBuffer::new()).as_bytes());
         }
     }
 

@@ -92,21 +92,14 @@ impl BlockingConnection {
             connection.read().await
         };
         // If nobody has called for long, the reply may have come meanwhile.
-        match timeout_at(due.max(Instant::now() + PAUSE), talking).await {
-            Ok(Ok(reply)) => {
-                self.due = None;
-                if reply.is_cut_off() {
-                    self.client.fail_over(connection);
-                    self.connection = None;
-                }
-                Ok(Some(reply))
-            }
-            Ok(Err(_)) | Err(_) => {
-                self.client.fail_over(connection);
-                self.connection = None;
-                Ok(None)
-            }
+        let answered = timeout_at(due.max(Instant::now() + PAUSE), talking).await;
+        let reply = answered.ok().and_then(io::Result::ok);
+        self.due = None;
+        if reply.as_ref().is_none_or(Value::is_cut_off) {
+            self.client.fail_over(connection);
+            self.connection = None;
         }
+        Ok(reply)
     }
 }
 

@@ -99,24 +99,14 @@ fn pairs(reply: Value) -> Result<Vec<(Value, Value)>> {
     };
     let is_pair = |item: &Value| matches!(item, Value::Array(pair) if pair.len() == 2);
     let flat = if items.iter().all(is_pair) {
-        let nested = items.into_iter().map(self::items);
-        nested
-            .collect::<Result<Vec<_>>>()?
-            .into_iter()
-            .flatten()
-            .collect()
+        items.into_iter().flat_map(self::items).flatten().collect()
     } else {
         items
     };
     if flat.len() % 2 != 0 {
         return Err(Error::Invalid("the reply has a key without a value".into()));
     }
-    let mut flat = flat.into_iter();
-    let mut pairs = Vec::with_capacity(flat.len() / 2);
-    while let (Some(key), Some(value)) = (flat.next(), flat.next()) {
-        pairs.push((key, value));
-    }
-    Ok(pairs)
+    Ok(crate::decode::paired(flat))
 }
 
 /// Parses a number that the server has sent as a string.
@@ -179,10 +169,8 @@ integers! { i8 i16 i32 i64 i128 isize u16 u32 u64 u128 usize }
 /// A single byte is a number, and a `Vec` of them a string.
 impl FromReply for u8 {
     fn from_reply(reply: Value) -> Result<u8> {
-        u16::from_reply(reply).and_then(|number| {
-            let number = u8::try_from(number);
-            number.map_err(|_| Error::Invalid("value is not an integer or out of range".into()))
-        })
+        let number = u8::try_from(u16::from_reply(reply)?);
+        number.map_err(|_| Error::Invalid("value is not an integer or out of range".into()))
     }
 
     fn all_from_reply(reply: Value) -> Result<Vec<u8>> {

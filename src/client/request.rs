@@ -61,6 +61,10 @@ impl Request {
         for word in name.split(' ') {
             args.push(word.as_bytes());
         }
+        Request::of_args(name, kind, args)
+    }
+
+    fn of_args(name: &'static str, kind: Kind, args: Args) -> Request {
         Request {
             name,
             kind,
@@ -103,15 +107,7 @@ impl Request {
         for word in words {
             args.push(word.as_ref());
         }
-        Request {
-            name: "command",
-            kind,
-            before: Vec::new(),
-            args,
-            keys: None,
-            step: 1,
-            slot: None,
-        }
+        Request::of_args("command", kind, args)
     }
 
     /// Adds arguments.

@@ -52,17 +52,11 @@ pub fn parse(address: &str) -> Result<ParsedAddress> {
     if shown != host {
         return Err(wrong("only a host and a port may follow the scheme and the user"));
     }
-    let credentials = match user {
-        Some(user) => {
-            let found = credentials(user);
-            Some(found.ok_or_else(|| wrong("write % as %25 in the user and the password"))?)
-        }
-        None => None,
-    };
+    let decode = |user| credentials(user).ok_or_else(|| wrong("write % as %25 in the user and the password"));
     Ok(ParsedAddress {
         host: host.into(),
         is_by_tls: scheme == "rediss",
-        credentials,
+        credentials: user.map(decode).transpose()?,
     })
 }
 

@@ -57,23 +57,15 @@ impl Transaction {
 
     async fn ask(&mut self, requests: &[&Request]) -> Result<Value> {
         let time = self.client.inner.options.timeout;
-        match timeout(time, self.connection.ask(requests)).await {
-            Ok(Ok(reply)) => {
-                if reply.is_cut_off() {
-                    self.client.fail_over(&self.connection);
-                }
-                Value::from_reply(reply)
-            }
-            Ok(Err(e)) => {
-                self.client.fail_over(&self.connection);
-                // Only reads go through here, so nothing has been written.
-                Err(Error::Unavailable(format!("the connection broke: {e}")))
-            }
-            Err(_) => {
-                self.client.fail_over(&self.connection);
-                Err(Error::Retry("timed out".into()))
-            }
+        // Only reads go through here, so nothing has been written if one fails.
+        let reply = match timeout(time, self.connection.ask(requests)).await {
+            Ok(reply) => reply.map_err(|e| Error::Unavailable(format!("the connection broke: {e}"))),
+            Err(_) => Err(Error::Retry("timed out".into())),
+        };
+        if reply.as_ref().map_or(true, Value::is_cut_off) {
+            self.client.fail_over(&self.connection);
         }
+        Value::from_reply(reply?)
     }
 
     /// Sends a request that reads keys, and turns the reply into the type that the caller wants. As with `WATCH`, the commit doesn't
