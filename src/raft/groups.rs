@@ -238,7 +238,7 @@ impl Groups {
         }
         group.called(&call);
         let raft = group.raft();
-        let refused = |e: String| Return::Refused(e);
+        let refused = Return::Refused;
         if let Some(why) = self.refuses_to_vote(&group, &call) {
             return refused(why.into());
         }
@@ -249,27 +249,16 @@ impl Groups {
             return refused(why);
         }
         match call {
-            Call::Append(_, rpc) => raft.append_entries(rpc).await.map_or_else(
-                |e| refused(e.to_string()),
-                |result| Return::Append(Appended::of(&result)),
-            ),
-            Call::Vote(_, rpc) => raft
-                .vote(rpc)
-                .await
-                .map_or_else(|e| refused(e.to_string()), Return::Vote),
-            Call::PreVote(_, rpc) => raft
-                .pre_vote(rpc)
-                .await
-                .map_or_else(|e| refused(e.to_string()), Return::Vote),
+            Call::Append(_, rpc) => answer(raft.append_entries(rpc).await, |result| {
+                Return::Append(Appended::of(&result))
+            }),
+            Call::Vote(_, rpc) => answer(raft.vote(rpc).await, Return::Vote),
+            Call::PreVote(_, rpc) => answer(raft.pre_vote(rpc).await, Return::Vote),
             Call::TransferLeader(_, rpc) => {
-                let answer = raft.handle_transfer_leader(rpc).await;
-                answer.map_or_else(|e| refused(e.to_string()), Return::TransferLeader)
+                answer(raft.handle_transfer_leader(rpc).await, Return::TransferLeader)
             }
             Call::Snapshot(_, part) => self.take_part(from, &group, *part).await,
-            Call::ReadIndex(_, vote) => {
-                let told = group.read_index(from, &vote).await;
-                told.map_or_else(|e| refused(e.to_string()), Return::ReadIndex)
-            }
+            Call::ReadIndex(_, vote) => answer(group.read_index(from, &vote).await, Return::ReadIndex),
             Call::Lease(_, vote) => group.promise(from, &vote).await,
             Call::Receipt(_, vote, index) => {
                 group.inner.shared.leases.holding.announce(vote, index);
@@ -282,6 +271,10 @@ impl Groups {
             Call::Confirm(_) | Call::Service(_) => Return::Refused("not for Raft".into()),
         }
     }
+}
+
+fn answer<T>(result: Result<T, impl ToString>, success: impl FnOnce(T) -> Return) -> Return {
+    result.map_or_else(|e| Return::Refused(e.to_string()), success)
 }
 
 struct Handle(Arc<Groups>);

@@ -8,10 +8,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{EntryPayload, OptionalSend, RaftLogReader};
 use tokio::time::Instant;
 
+use super::format::Formatted;
 use super::halting::Gate;
 use super::lease::Promises;
 use super::linger::{Linger, Stage};
@@ -122,8 +124,17 @@ impl LogStore {
 
     /// The last entry of an earlier replica on this node, until this one has got that far.
     fn had(&self) -> io::Result<Option<LogId>> {
+        self.stored(|log| log.had.as_ref())
+    }
+
+    /// Decodes a value that the journal has for the group.
+    fn stored<T: Formatted>(&self, value: fn(&GroupLog) -> Option<&Bytes>) -> io::Result<Option<T>> {
         self.journal
-            .with(self.group, |log| log.had.as_ref().map(format::decode).transpose())
+            .with(self.group, |log| value(log).map(format::decode).transpose())
+    }
+
+    pub(crate) fn snapshot_meta(&self) -> io::Result<Option<SnapshotMeta>> {
+        self.stored(|log| log.snapshot.as_ref().map(|(_, meta)| meta))
     }
 
     /// Records an entry that is no earlier than the last one of an earlier replica on this node, as far as that was committed.
@@ -134,10 +145,7 @@ impl LogStore {
 
     /// Deletes everything but the vote, and records the last entry that there was. The caller has stopped the replica.
     pub(crate) async fn remove(&self) -> io::Result<()> {
-        let meta: Option<SnapshotMeta> = self.journal.with(self.group, |log| {
-            let snapshot = log.snapshot.as_ref();
-            snapshot.map(|(_, meta)| format::decode(meta)).transpose()
-        })?;
+        let meta = self.snapshot_meta()?;
         // After a crash, the log may end before a snapshot that was installed.
         let last = self.last_id().await?.max(meta.and_then(|meta| meta.last_log_id));
         let had = last.max(self.had()?);
@@ -202,9 +210,7 @@ impl LogStore {
     }
 
     fn purged_id(&self) -> io::Result<Option<LogId>> {
-        self.journal.with(self.group, |log| {
-            log.purged.as_ref().map(|(_, id)| format::decode(id)).transpose()
-        })
+        self.stored(|log| log.purged.as_ref().map(|(_, id)| id))
     }
 
     /// Appends records, and reports when they are on disk. `last` is the index of the last entry in them.
@@ -262,9 +268,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {
-        self.journal.with(self.group, |log| {
-            log.vote.as_ref().map(format::decode).transpose()
-        })
+        self.stored(|log| log.vote.as_ref())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<Entry>, io::Error> {
@@ -331,19 +335,12 @@ impl RaftLogStorage<TypeConfig> for LogStore {
     /// without waiting for a leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let Some(id) = committed else { return Ok(()) };
-        self.journal.queue(
-            vec![Record::Committed {
-                group: self.group,
-                id: format::encode(&id)?,
-            }],
-            None,
-        )
+        let (group, id) = (self.group, format::encode(&id)?);
+        self.journal.queue(vec![Record::Committed { group, id }], None)
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId>, io::Error> {
-        let committed: Option<LogId> = self.journal.with(self.group, |log| {
-            log.committed.as_ref().map(format::decode).transpose()
-        })?;
+        let committed: Option<LogId> = self.stored(|log| log.committed.as_ref())?;
         // A crash may have lost unsynced entries before this index.
         Ok(committed.min(self.last_id().await?))
     }

@@ -37,15 +37,16 @@ enum Then<T> {
 }
 
 impl<T> Waiter<T> {
+    fn new(then: Option<Then<T>>, dropped: Option<fn() -> GroupError>) -> Waiter<T> {
+        Waiter::Callback(Callback { then, dropped })
+    }
+
     /// Calls `then` with the answer, or with the error `dropped` if there is none. `then` must not block.
     pub(crate) fn callback(
         then: impl FnOnce(Answer<T>) + Send + 'static,
         dropped: fn() -> GroupError,
     ) -> Waiter<T> {
-        Waiter::Callback(Callback {
-            then: Some(Then::Own(Box::new(then))),
-            dropped: Some(dropped),
-        })
+        Waiter::new(Some(Then::Own(Box::new(then))), Some(dropped))
     }
 
     /// As [`Waiter::callback`], for one of several requests.
@@ -54,10 +55,7 @@ impl<T> Waiter<T> {
         at: usize,
         dropped: fn() -> GroupError,
     ) -> Waiter<T> {
-        Waiter::Callback(Callback {
-            then: Some(Then::Position(Arc::clone(answers), at)),
-            dropped: Some(dropped),
-        })
+        Waiter::new(Some(Then::Position(Arc::clone(answers), at)), Some(dropped))
     }
 
     /// The same receiver, which gets a successful answer after `change`.
@@ -72,19 +70,13 @@ impl<T> Waiter<T> {
             self.send(answer);
         };
         // If this is dropped, so is the receiver, which then behaves as it would have by itself.
-        Waiter::Callback(Callback {
-            then: Some(Then::Own(Box::new(then))),
-            dropped: None,
-        })
+        Waiter::new(Some(Then::Own(Box::new(then))), None)
     }
 
     /// Ignores the answer.
     #[must_use]
     pub(crate) fn nobody() -> Waiter<T> {
-        Waiter::Callback(Callback {
-            then: None,
-            dropped: None,
-        })
+        Waiter::new(None, None)
     }
 
     pub(crate) fn send(self, answer: Answer<T>) {

@@ -49,6 +49,16 @@ pub(crate) struct Trouble {
     is_incompatible: bool,
 }
 
+impl Trouble {
+    fn new(why: String) -> Trouble {
+        Trouble {
+            why,
+            refused: false,
+            is_incompatible: false,
+        }
+    }
+}
+
 impl Links {
     /// Peers without a link, with the reasons.
     #[must_use]
@@ -73,14 +83,12 @@ impl Links {
     pub(crate) fn note_refusal(&self, node: NodeId, why: &io::Error) {
         let is_incompatible = matches!(why.get_ref(), Some(cause) if cause.is::<NoCommonVersion>());
         let why = why.to_string();
-        let before = self.inner.troubles.lock().insert(
-            node,
-            Trouble {
-                why: why.clone(),
-                refused: true,
-                is_incompatible,
-            },
-        );
+        let trouble = Trouble {
+            why: why.clone(),
+            refused: true,
+            is_incompatible,
+        };
+        let before = self.inner.troubles.lock().insert(node, trouble);
         // The link is tried again every second, and the same reason isn't logged again.
         if before.is_none_or(|before| before.why != why) {
             tracing::warn!(peer = node, "not connected: {why}");
@@ -95,14 +103,7 @@ impl Links {
             }
             _ => error.to_string(),
         };
-        self.inner.troubles.lock().insert(
-            node,
-            Trouble {
-                why,
-                refused: false,
-                is_incompatible: false,
-            },
-        );
+        self.inner.troubles.lock().insert(node, Trouble::new(why));
     }
 
     async fn connect(&self, peer: NodeId, place: &mut Whereabouts) -> io::Result<(Stream, SocketAddr)> {
@@ -125,8 +126,7 @@ impl Links {
     pub(super) async fn connect_to(&self, address: SocketAddr) -> io::Result<Stream> {
         let address = address.to_string();
         let connecting = self.inner.options.network.connect(&address);
-        let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting).await;
-        connected.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        tokio::time::timeout(CONNECT_TIMEOUT, connecting).await?
     }
 
     /// Links to a peer with a higher id, again whenever the link breaks. Ends when the peer is removed or gets another address.
@@ -180,14 +180,7 @@ impl Links {
             let mut troubles = self.inner.troubles.lock();
             if !troubles.get(&peer).is_some_and(|trouble| trouble.refused) {
                 let why = "it can be reached, but has not connected to this node yet".into();
-                troubles.insert(
-                    peer,
-                    Trouble {
-                        why,
-                        refused: false,
-                        is_incompatible: false,
-                    },
-                );
+                troubles.insert(peer, Trouble::new(why));
             }
         }
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 
 use super::newcomers;
 use super::wire::{self, Hello, Offer, Pool};
@@ -69,9 +69,7 @@ pub(super) async fn swap<T: Serialize + DeserializeOwned>(stream: &mut Stream, m
 
 async fn send<T: Serialize>(stream: &mut Stream, message: &T) -> io::Result<()> {
     let bytes = codec::encode(message).map_err(io::Error::other)?;
-    let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream.write_u32(length).await?;
-    stream.write_all(&bytes).await
+    newcomers::write_message(stream, &bytes).await
 }
 
 async fn receive(stream: &mut Stream) -> io::Result<Vec<u8>> {
@@ -160,6 +158,7 @@ pub(crate) fn compare(mine: &Hello, theirs: &Hello) -> Result<(), String> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use tokio::io::AsyncWriteExt;
     use tokio::net::TcpListener;
 
     use super::*;

@@ -35,7 +35,7 @@ use super::newcomers::{self, Admit};
 use super::peers::Peers;
 use super::process_ids::{Copies, Process};
 use super::volumes::Volumes;
-use super::wire::{Call, Hello, Offer, Pool, Return, newest_wire_version, versions};
+use super::wire::{Call, Hello, Offer, Pool, Return, versions};
 use quorate_base::NodeId;
 use quorate_host::files::{self, Caller};
 use quorate_host::{Listener, Network, Stream};
@@ -169,14 +169,7 @@ impl Drop for LinkGuard<'_> {
 impl Links {
     #[must_use]
     pub fn new(options: LinkOptions) -> Links {
-        let hello = Hello {
-            version: newest_wire_version(),
-            node: options.node,
-            cluster_id: None,
-            formed: false,
-            layout: options.layout.clone(),
-            unused: String::new(),
-        };
+        let hello = Hello::new(options.node, options.layout.clone());
         let offer = Offer {
             oldest: *versions().start(),
             has_data: false,

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::FuturesOrdered;
-use futures::{FutureExt, Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt, TryFutureExt};
 use openraft::error::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
@@ -88,10 +88,12 @@ fn unreachable(error: &LinkError) -> RPCError<TypeConfig> {
 }
 
 fn unexpected(target: NodeId, answer: &Return) -> RPCError<TypeConfig> {
-    unreachable(&LinkError::Refused {
-        node: target,
-        why: format!("unexpected answer {answer:?}"),
-    })
+    unreachable(&LinkError::unexpected(target, answer))
+}
+
+/// Takes the link for broken if `work` doesn't end in time.
+fn within<F: Future>(target: NodeId, limit: Duration, work: F) -> impl Future<Output = Rpc<F::Output>> {
+    tokio::time::timeout(limit, work).map_err(move |_| unreachable(&LinkError::Broken(target)))
 }
 
 /// An upper bound for the encoded size of an append with ordinary entries.
@@ -114,9 +116,15 @@ pub(crate) fn payload_bytes(entry: &crate::Entry) -> u64 {
 impl Network {
     async fn ask(&self, call: Call, limit: Duration) -> Rpc<Return> {
         let answer = self.links.call(self.target, call).map_err(|e| unreachable(&e))?;
-        match tokio::time::timeout(limit, answer).await {
-            Ok(answer) => answer.map_err(|e| unreachable(&e)),
-            Err(_) => Err(unreachable(&LinkError::Broken(self.target))),
+        within(self.target, limit, answer)
+            .await?
+            .map_err(|e| unreachable(&e))
+    }
+
+    async fn ask_for_vote(&self, call: Call, option: &RPCOption) -> Rpc<VoteResponse<TypeConfig>> {
+        match self.ask(call, option.hard_ttl()).await? {
+            Return::Vote(response) => Ok(response),
+            other => Err(unexpected(self.target, &other)),
         }
     }
 
@@ -126,49 +134,39 @@ impl Network {
         &self,
         request: AppendEntriesRequest<TypeConfig>,
     ) -> impl Future<Output = Rpc<AppendResult<TypeConfig>>> + Send + use<> {
-        let target = self.target;
+        let (target, group, shared) = (self.target, self.group, &self.shared);
         let prev = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(prev);
         let bytes = request.entries.iter().map(payload_bytes).sum();
         let (vote, index) = (request.vote, last.map_or(0, |id| id.index));
-        let (group, links, holders) = (
-            self.group,
-            self.links.clone(),
-            Arc::clone(&self.shared.leases.holders),
-        );
+        let (links, holders) = (self.links.clone(), Arc::clone(&shared.leases.holders));
         holders.tell(request.leader_commit);
         let sent = if request.entries.is_empty() && self.purged_reads.take() {
             let why = "the log entries that it needs are purged".into();
             Err(LinkError::Refused { node: target, why })
         } else if !request.entries.is_empty()
-            && !self
-                .shared
-                .room
-                .takes_append(target, &self.shared.members.now(), bytes)
+            && !shared.room.takes_append(target, &shared.members.now(), bytes)
         {
             // The peer would refuse the entries, and openraft would send them again and again.
             let why = "its disk is full".into();
             Err(LinkError::Refused { node: target, why })
         } else if bytes > LARGE_BYTES as u64 {
-            let (links, call) = (self.links.clone(), Call::Append(self.group, request));
+            let (links, call) = (links.clone(), Call::Append(group, request));
             Ok(elsewhere(async move { links.call(target, call)?.await })
                 .boxed()
                 .left_future())
         } else {
-            self.links
-                .call(target, Call::Append(self.group, request))
+            links
+                .call(target, Call::Append(group, request))
                 .map(FutureExt::right_future)
         };
         holders.ask(&links, group, target, vote, index);
         async move {
             let answer = sent.map_err(|e| unreachable(&e))?;
-            let answer = tokio::time::timeout(
-                APPEND_TIMEOUT + time_for(usize::try_from(bytes).unwrap_or(usize::MAX)),
-                answer,
-            )
-            .await;
-            let answer = answer.map_err(|_| unreachable(&LinkError::Broken(target)))?;
-            let answer = answer.map_err(|e| unreachable(&e))?;
+            let limit = APPEND_TIMEOUT + time_for(usize::try_from(bytes).unwrap_or(usize::MAX));
+            let answer = within(target, limit, answer)
+                .await?
+                .map_err(|e| unreachable(&e))?;
             let result = match &answer {
                 Return::Append(appended) => appended.result(prev, last),
                 _ => None,
@@ -270,8 +268,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<AppendResult<TypeConfig>> {
-        let answer = tokio::time::timeout(option.hard_ttl(), self.send_append(rpc)).await;
-        answer.map_err(|_| unreachable(&LinkError::Broken(self.target)))?
+        within(self.target, option.hard_ttl(), self.send_append(rpc)).await?
     }
 
     fn stream_append<'s, S>(
@@ -305,10 +302,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        match self.ask(Call::Vote(self.group, rpc), option.hard_ttl()).await? {
-            Return::Vote(response) => Ok(response),
-            other => Err(unexpected(self.target, &other)),
-        }
+        self.ask_for_vote(Call::Vote(self.group, rpc), &option).await
     }
 
     async fn pre_vote(
@@ -316,13 +310,7 @@ impl RaftNetworkV2<TypeConfig> for Network {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Rpc<VoteResponse<TypeConfig>> {
-        match self
-            .ask(Call::PreVote(self.group, rpc), option.hard_ttl())
-            .await?
-        {
-            Return::Vote(response) => Ok(response),
-            other => Err(unexpected(self.target, &other)),
-        }
+        self.ask_for_vote(Call::PreVote(self.group, rpc), &option).await
     }
 
     async fn full_snapshot(
@@ -347,13 +335,8 @@ impl RaftNetworkV2<TypeConfig> for Network {
                 Err(e)
             }
             Ok(other) => {
-                let why = format!("unexpected answer {other:?}");
-                Err(StreamingError::Unreachable(Unreachable::new(
-                    &LinkError::Refused {
-                        node: self.target,
-                        why,
-                    },
-                )))
+                let error = LinkError::unexpected(target, &other);
+                Err(StreamingError::Unreachable(Unreachable::new(&error)))
             }
         }
     }
@@ -365,14 +348,9 @@ impl RaftNetworkV2<TypeConfig> for Network {
     ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
         // After this wait has timed out, the followers hold an election, whose winner knows that messages may be missing.
         let last = req.last_log_id().map_or(0, |id| id.index);
-        let delivered = tokio::time::timeout(option.hard_ttl(), self.shared.wait_until_delivered(last));
-        delivered
-            .await
-            .map_err(|_| unreachable(&LinkError::Broken(self.target)))?;
-        match self
-            .ask(Call::TransferLeader(self.group, req), option.hard_ttl())
-            .await?
-        {
+        let limit = option.hard_ttl();
+        within(self.target, limit, self.shared.wait_until_delivered(last)).await?;
+        match self.ask(Call::TransferLeader(self.group, req), limit).await? {
             Return::TransferLeader(response) => Ok(response),
             other => Err(unexpected(self.target, &other)),
         }

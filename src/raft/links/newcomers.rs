@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::greeting::{HELLO_BYTES_MAX, wants};
 use super::link::Links;
 use super::whereabouts::Whereabouts;
-use super::wire::{Hello, WIRE_VERSION, newest_wire_version, versions};
+use super::wire::{Hello, WIRE_VERSION, versions};
 use quorate_base::{NodeId, codec};
 use quorate_host::{Network, Stream};
 
@@ -84,7 +84,7 @@ pub(super) fn is_newcomer<T>(greeted: &io::Result<T>) -> bool {
     error.is_some_and(|error| error.downcast_ref::<Newcomer>().is_some())
 }
 
-async fn write_message(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
+pub(super) async fn write_message(stream: &mut Stream, message: &[u8]) -> io::Result<()> {
     let length = u32::try_from(message.len()).map_err(io::Error::other)?;
     stream.write_u32(length).await?;
     stream.write_all(message).await
@@ -121,8 +121,7 @@ impl Links {
             write_message(&mut stream, &answer).await?;
             stream.shutdown().await
         };
-        let served = tokio::time::timeout(ANSWER_TIMEOUT, serving).await;
-        served.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
+        tokio::time::timeout(ANSWER_TIMEOUT, serving).await?
     }
 }
 
@@ -174,14 +173,7 @@ async fn greet(network: &dyn Network, address: &str) -> Result<(Stream, Hello), 
 /// # Errors
 /// Those of the connection, or it is not a newcomer's.
 pub async fn hear_newcomer(mut stream: Stream) -> io::Result<Bytes> {
-    let hello = Hello {
-        version: newest_wire_version(),
-        node: 0,
-        cluster_id: None,
-        formed: false,
-        layout: String::new(),
-        unused: String::new(),
-    };
+    let hello = Hello::new(0, String::new());
     let hearing = async {
         let mut greeting = [0; GREETING.len()];
         stream.read_exact(&mut greeting).await?;

@@ -48,6 +48,18 @@ pub(crate) struct Hello {
 }
 
 impl Hello {
+    /// That of a node which has not joined a cluster.
+    pub(super) fn new(node: NodeId, layout: String) -> Hello {
+        Hello {
+            version: newest_wire_version(),
+            node,
+            cluster_id: None,
+            formed: false,
+            layout,
+            unused: String::new(),
+        }
+    }
+
     /// Whether both nodes belong to a cluster, and not to the same.
     pub(crate) fn is_foreign_to(&self, other: &Hello) -> bool {
         let both = self.cluster_id.zip(other.cluster_id);
@@ -186,6 +198,11 @@ pub enum LinkError {
 }
 
 impl LinkError {
+    pub(super) fn unexpected(node: NodeId, answer: &Return) -> LinkError {
+        let why = format!("unexpected answer {answer:?}");
+        LinkError::Refused { node, why }
+    }
+
     /// Whether the call certainly did not reach the peer.
     #[must_use]
     pub fn not_sent(&self) -> bool {

@@ -110,10 +110,7 @@ async fn read_remainder(
 ) -> io::Result<Option<WithRecords>> {
     let number = group.number();
     let mut log = LogStore::new(number, journal.clone(), Arc::default());
-    let snapshot: Option<SnapshotMeta> = journal.with(number, |log| {
-        let snapshot = log.snapshot.as_ref();
-        snapshot.map(|(_, meta)| format::decode(meta)).transpose()
-    })?;
+    let snapshot = log.snapshot_meta()?;
     let in_log = log.get_log_state().await?.last_log_id;
     // After a crash, the log may end before a snapshot that was installed.
     let in_snapshot = snapshot.as_ref().and_then(|meta| meta.last_log_id);

@@ -323,11 +323,7 @@ impl StateMachine {
             name: name.to_owned(),
             meta: format::encode(meta)?,
         };
-        let (tx, rx) = tokio::sync::oneshot::channel();
-        let done = Box::new(move |result| drop(tx.send(result)));
-        self.journal.append(vec![record], Some(done))?;
-        rx.await
-            .map_err(|_| io::Error::other("the journal's flusher has stopped"))?
+        self.journal.append_durably(vec![record]).await
     }
 }
 

@@ -154,10 +154,7 @@ fn unless_refused(peer: NodeId, answer: Option<Return>) -> Result<Return, LinkEr
 fn of_service(peer: NodeId, answer: Return) -> Result<Bytes, LinkError> {
     match answer {
         Return::Service(answer) => Ok(answer),
-        other => Err(LinkError::Refused {
-            node: peer,
-            why: format!("unexpected answer {other:?}"),
-        }),
+        other => Err(LinkError::unexpected(peer, &other)),
     }
 }
 
