@@ -56,30 +56,18 @@ fn poll<F: Future>(mut future: Pin<Box<F>>, waker: &Waker) -> Polled<F> {
     (future, polled)
 }
 
-/// Work that the first caller of [`Job::run`] does. Shared, so that it is not lost if a thread cannot be started.
-struct Job<W>(Arc<Mutex<Option<W>>>);
-
-impl<T, W: FnOnce() -> T> Job<W> {
-    fn again(&self) -> Job<W> {
-        Job(Arc::clone(&self.0))
-    }
-
-    fn run(&self) -> Option<T> {
-        let work = self.0.lock().take();
-        work.map(|work| work())
-    }
-}
-
 async fn in_thread<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    let job = Job(Arc::new(Mutex::new(Some(work))));
-    let there = job.again();
+    // The first caller of `run` does the work. It is shared, so that it is not lost if a thread cannot be started.
+    let work = Arc::new(Mutex::new(Some(work)));
+    let run = move || {
+        let work = work.lock().take();
+        work.map(|work| work())
+    };
     // tokio panics if it can't start a thread. Then the work runs in this one.
-    let spawned = catch_unwind(AssertUnwindSafe(|| {
-        tokio::task::spawn_blocking(move || there.run())
-    }));
+    let spawned = catch_unwind(AssertUnwindSafe(|| tokio::task::spawn_blocking(run.clone())));
     let done = match spawned {
         Ok(spawned) => spawned.await,
-        Err(_) => Ok(job.run()),
+        Err(_) => Ok(run()),
     };
     match done {
         Ok(Some(done)) => done,

@@ -52,32 +52,25 @@ pub mod tls;
 #[cfg(feature = "server")]
 use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
-#[cfg(feature = "server")]
-pub use beats::until_beat;
-#[cfg(feature = "server")]
-pub use busy::{BusyTime, system_busy_time};
 pub use chance::{generator, is_simulated, random_u64, simulate};
-#[cfg(feature = "server")]
-pub use elsewhere::elsewhere;
-#[cfg(feature = "server")]
-pub use freeing::free;
-#[cfg(feature = "server")]
-pub use memory::{LookAtMemory, Room, system_memory, with_stated_limit};
-#[cfg(feature = "server")]
-pub use names::look_up;
 pub use net::{
     Duplex, Listener, Network, ReadHalf, SimulatedListener, Stream, Tcp, WriteHalf, backlog, keep_alive,
     listen,
 };
-#[cfg(feature = "server")]
-pub use node_network::{MemberKeys, Membership, NodeNetwork, Proofs};
-#[cfg(feature = "server")]
-pub use renewal::{Renewable, keep_fresh};
-#[cfg(feature = "server")]
-pub use secret::{PASSWORD_MARK, PROOF_MARK, Secrets};
-#[cfg(feature = "server")]
-pub use stripes::Stripes;
 pub use tasks::{BoxFuture, gate_tasks, requeue, spawn, spawn_unless_ending};
+#[cfg(feature = "server")]
+pub use {
+    beats::until_beat,
+    busy::{BusyTime, system_busy_time},
+    elsewhere::elsewhere,
+    freeing::free,
+    memory::{LookAtMemory, Room, system_memory, with_stated_limit},
+    names::look_up,
+    node_network::{MemberKeys, Membership, NodeNetwork, Proofs},
+    renewal::{Renewable, keep_fresh},
+    secret::{PASSWORD_MARK, PROOF_MARK, Secrets},
+    stripes::Stripes,
+};
 
 #[cfg(feature = "server")]
 use quorate_base::{Micros, Millis};

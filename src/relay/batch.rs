@@ -12,7 +12,7 @@ use crate::{Name, letter};
 const RECEIPT_SECONDS: &str = "60";
 
 /// A transaction that applies its commands and stores `next`, provided that `expected` is stored.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Batch {
     expected: Ledger,
     pub next: Ledger,
@@ -34,12 +34,7 @@ impl Batch {
         Batch {
             next: expected.clone(),
             expected,
-            commands: Vec::new(),
-            count: 0,
-            size: 0,
-            applied: BTreeMap::new(),
-            dead: Vec::new(),
-            to_skip: Vec::new(),
+            ..Batch::default()
         }
     }
 

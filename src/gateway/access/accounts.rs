@@ -182,16 +182,11 @@ impl Login {
         }
         let asks = accounts.ask_for_login();
         let default = accounts.get(DEFAULT.as_bytes()).cloned();
+        let account = default.unwrap_or_else(|| Account::new(DEFAULT.into(), User::created(), 0));
         Login {
-            account: default
-                .unwrap_or_else(|| Account::new(Bytes::from_static(DEFAULT.as_bytes()), User::created(), 0)),
-            version: accounts.version,
             proof: if asks { Proof::Missing } else { Proof::NotAsked },
             is_stranger: asks,
-            is_importer: false,
-            is_exposed: false,
-            is_shut_out: false,
-            place: None,
+            ..Login::of(accounts, &account)
         }
     }
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::docs::{self, words};
 use super::errors;
 use super::facts::{self, CATEGORIES, Fact};
+use super::help::titled;
 use super::keys::{is_of_channels, range};
 use super::table::fits;
 use quorate_base::Reply;
@@ -136,10 +137,7 @@ pub fn command(args: &[Bytes]) -> Reply {
         return errors::unknown_subcommand("COMMAND", &String::from_utf8_lossy(given));
     };
     if !fits(fact.arity, args.len()) {
-        return Reply::err(format!(
-            "ERR wrong number of arguments for '{}' command",
-            fact.name
-        ));
+        return errors::arity(fact.name);
     }
     if matches!(sub.as_str(), "info" | "docs") && rest.len() > COMMAND_NAMES_MAX {
         return Reply::err(format!(
@@ -181,19 +179,13 @@ pub(crate) fn is_help(args: &[Bytes]) -> bool {
 /// The reply to a command's `HELP`: a list of its subcommands.
 #[must_use]
 pub(crate) fn help_on(name: &str) -> Reply {
-    let title = format!(
-        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        name.to_ascii_uppercase()
-    );
     let subs = entry(name.as_bytes()).into_iter().flat_map(subcommands);
     let subs = subs.filter_map(|sub| sub.name.split_once('|'));
-    let lines = std::iter::once(title).chain(subs.map(|(_, sub)| sub.to_ascii_uppercase()));
-    Reply::Array(lines.map(|line| Reply::Simple(line.into())).collect())
+    titled(name, subs.map(|(_, sub)| sub.to_ascii_uppercase()))
 }
 
 fn help() -> Reply {
     let lines = [
-        "COMMAND <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
         "(no subcommand)",
         "    Return the arity, flags and key positions of all commands.",
         "COUNT",
@@ -211,7 +203,7 @@ fn help() -> Reply {
         "HELP",
         "    Print this help.",
     ];
-    Reply::Array(lines.map(|line| Reply::Simple(line.into())).into())
+    titled("command", lines.into_iter().map(String::from))
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`.

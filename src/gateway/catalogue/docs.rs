@@ -43,11 +43,7 @@ pub fn fields(fact: &Fact) -> Vec<(&'static str, Reply)> {
         Reply::Array(vec![Reply::bulk(version), Reply::bulk(what)])
     });
     let changes: Vec<Reply> = changes.collect();
-    let history = if changes.is_empty() {
-        None
-    } else {
-        Some(Reply::Set(changes))
-    };
+    let history = (!changes.is_empty()).then_some(Reply::Set(changes));
     let flags = |flags: &'static str| words(flags.split(','));
     let fields = [
         ("complexity", text("complexity").map(Reply::bulk)),

@@ -177,11 +177,14 @@ pub fn reply(name: &str) -> Reply {
         "sentinel" => SENTINEL,
         _ => DEBUG,
     };
-    let title = format!(
-        "{} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
-        name.to_uppercase()
-    );
     let own = ["HELP", "    Prints this help."];
-    let lines = std::iter::once(title.as_str()).chain(lines.lines()).chain(own);
-    Reply::Array(lines.map(|line| Reply::Simple(line.to_owned().into())).collect())
+    titled(name, lines.lines().chain(own).map(String::from))
+}
+
+/// The reply to a command's `HELP`, with these lines below its title.
+pub(super) fn titled(name: &str, lines: impl Iterator<Item = String>) -> Reply {
+    let name = name.to_ascii_uppercase();
+    let title = format!("{name} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:");
+    let lines = std::iter::once(title).chain(lines);
+    Reply::Array(lines.map(|line| Reply::Simple(line.into())).collect())
 }

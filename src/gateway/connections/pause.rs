@@ -71,8 +71,6 @@ impl Pause {
         let mut left: Vec<_> = all.into_iter().filter_map(under_way).collect();
         loop {
             let ended = self.ended.notified();
-            tokio::pin!(ended);
-            ended.as_mut().enable();
             left.retain(|(runs, count)| runs.under_way() == Some(*count));
             let until = *self.until.lock();
             let Some(until) = until.filter(|_| !left.is_empty()) else {
@@ -133,8 +131,6 @@ impl Pause {
         let _held = Arc::clone(&self.held);
         loop {
             let over = self.over.notified();
-            tokio::pin!(over);
-            over.as_mut().enable();
             if !self.holds(may_write) {
                 return;
             }

@@ -55,7 +55,12 @@ impl Plan {
             }
             let members = voters.iter().map(|&at| nodes[at].id).collect();
             self.changes.push(MapChange::Create(id, members));
-            self.sketch.add_new(id, voters);
+            self.sketch.add(Group {
+                id,
+                voters,
+                moves: false,
+                settled: true,
+            });
         }
     }
 }
@@ -90,21 +95,5 @@ impl Sketch {
             let node = &self.nodes[at];
             (self.uses_zone(voters, node.zone, None), node.replicas, at)
         })
-    }
-
-    fn add_new(&mut self, id: GroupId, voters: Vec<At>) {
-        for &at in &voters {
-            let node = &mut self.nodes[at];
-            node.replicas += 1;
-            node.shards += usize::from(is_shard(id));
-            node.begun += 1;
-            self.held[at].push(self.groups.len());
-        }
-        self.groups.push(Group {
-            id,
-            voters,
-            moves: false,
-            settled: true,
-        });
     }
 }

@@ -146,13 +146,7 @@ impl Sketch {
                 exchange(&mut voters, to, from);
             }
             self.held.resize_with(self.nodes.len(), Vec::new);
-            for &at in &voters {
-                self.nodes[at].replicas += 1;
-                self.nodes[at].shards += usize::from(is_shard(id));
-                self.nodes[at].begun += 1;
-                self.held[at].push(self.groups.len());
-            }
-            self.groups.push(Group {
+            self.add(Group {
                 id,
                 voters,
                 moves: step.is_some(),
@@ -160,6 +154,18 @@ impl Sketch {
             });
         }
         self.held.resize_with(self.nodes.len(), Vec::new);
+    }
+
+    /// Adds a group, and counts its replicas.
+    pub(super) fn add(&mut self, group: Group) {
+        for &at in &group.voters {
+            let node = &mut self.nodes[at];
+            node.replicas += 1;
+            node.shards += usize::from(is_shard(group.id));
+            node.begun += 1;
+            self.held[at].push(self.groups.len());
+        }
+        self.groups.push(group);
     }
 
     /// For how many groups each node is the preferred leader.
