@@ -3,6 +3,7 @@
 //! A name can get another IP address at any time, so no look-up happens here. A node looks up its own names when it starts
 //! (`gateway/server/listening.rs`), and those of its peers whenever it connects to them (`raft/links/whereabouts.rs`).
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 
@@ -12,47 +13,8 @@ use serde::{Deserialize, Deserializer};
 use super::{NodeSection, TlsPorts};
 use quorate_base::NodeId;
 
-/// Text for each of a node's addresses, with its port: host names, or what the node announces.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(super) struct Names {
-    client: Option<String>,
-    peer: Option<String>,
-    admin: Option<String>,
-    memcached: Option<String>,
-    redis_cluster: Option<String>,
-    tls_client: Option<String>,
-    tls_memcached: Option<String>,
-    tls_admin: Option<String>,
-    /// Only of a node that announces another zone than the file has.
-    zone: Option<String>,
-}
-
-impl Names {
-    fn of(&self, key: &str) -> Option<&String> {
-        let name = match key {
-            "client" => &self.client,
-            "peer" => &self.peer,
-            "admin" => &self.admin,
-            "memcached" => &self.memcached,
-            "redis_cluster" => &self.redis_cluster,
-            "tls_client" => &self.tls_client,
-            "tls_memcached" => &self.tls_memcached,
-            _ => &self.tls_admin,
-        };
-        name.as_ref()
-    }
-
-    fn set(&mut self, key: &str, name: String) {
-        let field = match key {
-            "client" => &mut self.client,
-            "peer" => &mut self.peer,
-            "admin" => &mut self.admin,
-            "memcached" => &mut self.memcached,
-            _ => &mut self.redis_cluster,
-        };
-        *field = Some(name);
-    }
-}
+/// Text for some of a node's addresses, with its port, by key: host names, or what the node announces.
+pub(super) type Names = BTreeMap<&'static str, String>;
 
 /// A node's section as the file has it.
 #[derive(Debug, Deserialize)]
@@ -88,48 +50,39 @@ pub(super) fn default_archive_days() -> u32 {
 
 impl From<WrittenNode> for NodeSection {
     fn from(written: WrittenNode) -> NodeSection {
-        let parts = |address: Option<Address>| address.map(|address| (address.ip, address.name)).unzip();
-        let (memcached, memcached_name) = parts(written.memcached);
-        let (redis_cluster, redis_cluster_name) = parts(written.redis_cluster);
-        let (tls_client, tls_client_name) = parts(written.tls_client);
-        let (tls_memcached, tls_memcached_name) = parts(written.tls_memcached);
-        let (tls_admin, tls_admin_name) = parts(written.tls_admin);
+        let announced = [
+            ("client", written.announce_client),
+            ("peer", written.announce_peer),
+            ("admin", written.announce_admin),
+            ("memcached", written.announce_memcached),
+            ("redis_cluster", written.announce_redis_cluster),
+        ];
+        let given = |(key, address): (_, Option<Address>)| Some((key, address?.into_text()));
+        let mut names = Names::new();
+        let mut ip = |key, address: Address| {
+            names.extend(address.name.map(|name| (key, name)));
+            address.ip
+        };
         NodeSection {
             id: written.id,
-            client: written.client.ip,
-            peer: written.peer.ip,
-            admin: written.admin.ip,
-            memcached,
-            redis_cluster,
+            client: ip("client", written.client),
+            peer: ip("peer", written.peer),
+            admin: ip("admin", written.admin),
+            memcached: written.memcached.map(|it| ip("memcached", it)),
+            redis_cluster: written.redis_cluster.map(|it| ip("redis_cluster", it)),
             tls: TlsPorts {
-                client: tls_client,
-                memcached: tls_memcached,
-                admin: tls_admin,
+                client: written.tls_client.map(|it| ip("tls_client", it)),
+                memcached: written.tls_memcached.map(|it| ip("tls_memcached", it)),
+                admin: written.tls_admin.map(|it| ip("tls_admin", it)),
             },
             zone: written.zone,
             threads: written.threads,
             container_memory: written.container_memory,
             archive: written.archive,
             archive_days: written.archive_days,
-            names: Names {
-                client: written.client.name,
-                peer: written.peer.name,
-                admin: written.admin.name,
-                memcached: memcached_name.flatten(),
-                redis_cluster: redis_cluster_name.flatten(),
-                tls_client: tls_client_name.flatten(),
-                tls_memcached: tls_memcached_name.flatten(),
-                tls_admin: tls_admin_name.flatten(),
-                zone: None,
-            },
-            announced: Names {
-                client: written.announce_client.map(Address::into_text),
-                peer: written.announce_peer.map(Address::into_text),
-                admin: written.announce_admin.map(Address::into_text),
-                memcached: written.announce_memcached.map(Address::into_text),
-                redis_cluster: written.announce_redis_cluster.map(Address::into_text),
-                ..Names::default()
-            },
+            names,
+            announced: announced.into_iter().filter_map(given).collect(),
+            announced_zone: None,
         }
     }
 }
@@ -243,7 +196,7 @@ impl NodeSection {
     /// The addresses at which the node listens, as `host:port`, where the host is an IP address or a name, each with its key.
     #[must_use]
     pub fn addresses(&self) -> Vec<(&'static str, String)> {
-        let written = |(key, ip): (&'static str, SocketAddr)| match self.names.of(key) {
+        let written = |(key, ip): (&'static str, SocketAddr)| match self.names.get(key) {
             Some(name) if counts(name, ip) => (key, name.clone()),
             _ => (key, ip.to_string()),
         };
@@ -254,9 +207,9 @@ impl NodeSection {
     /// which it listens. A node that listens at all IP addresses of its machine is reached at the host that it announces for its peers.
     #[must_use]
     pub fn reached_at(&self) -> Vec<(&'static str, String)> {
-        let host = self.announced.peer.as_deref().and_then(host_of);
+        let host = self.announced.get("peer").and_then(|peer| host_of(peer));
         let reached = |(key, address): (&'static str, String)| {
-            if let Some(announced) = self.announced.of(key) {
+            if let Some(announced) = self.announced.get(key) {
                 return (key, announced.clone());
             }
             let ip = address.parse::<SocketAddr>().ok();
@@ -276,7 +229,7 @@ impl NodeSection {
             ("redis_cluster", self.redis_cluster),
         ];
         let in_vain = |(key, port): (&'static str, Option<SocketAddr>)| {
-            (port.is_none() && self.announced.of(key).is_some()).then_some(key)
+            (port.is_none() && self.announced.contains_key(key)).then_some(key)
         };
         optional.into_iter().find_map(in_vain)
     }
@@ -317,40 +270,38 @@ impl NodeSection {
     pub fn announce_names(&mut self) {
         let names = self.names().map(|(key, name, _)| (key, name.to_owned()));
         for (key, name) in names.collect::<Vec<_>>() {
-            if self.announced.of(key).is_none() {
-                self.announced.set(key, name);
-            }
+            self.announced.entry(key).or_insert(name);
         }
     }
 
     /// Announces another zone than the one in the config file, which stays: the placement of a new cluster depends on it, and must be the
     /// same on all nodes.
     pub fn announce_zone(&mut self, zone: String) {
-        self.announced.zone = Some(zone);
+        self.announced_zone = Some(zone);
     }
 
     /// The zone that the others learn.
     #[must_use]
     pub fn announced_zone(&self) -> Option<&str> {
-        self.announced.zone.as_deref().or(self.zone.as_deref())
+        self.announced_zone.as_deref().or(self.zone.as_deref())
     }
 
     /// The host names in the node's addresses, with their keys and the fields for the IP addresses that they stand for.
     pub fn names(&mut self) -> impl Iterator<Item = (&'static str, &str, &mut SocketAddr)> {
         let names = &self.names;
         let all = [
-            ("client", &names.client, Some(&mut self.client)),
-            ("peer", &names.peer, Some(&mut self.peer)),
-            ("admin", &names.admin, Some(&mut self.admin)),
-            ("memcached", &names.memcached, self.memcached.as_mut()),
-            ("redis_cluster", &names.redis_cluster, self.redis_cluster.as_mut()),
-            ("tls_client", &names.tls_client, self.tls.client.as_mut()),
-            ("tls_memcached", &names.tls_memcached, self.tls.memcached.as_mut()),
-            ("tls_admin", &names.tls_admin, self.tls.admin.as_mut()),
+            ("client", Some(&mut self.client)),
+            ("peer", Some(&mut self.peer)),
+            ("admin", Some(&mut self.admin)),
+            ("memcached", self.memcached.as_mut()),
+            ("redis_cluster", self.redis_cluster.as_mut()),
+            ("tls_client", self.tls.client.as_mut()),
+            ("tls_memcached", self.tls.memcached.as_mut()),
+            ("tls_admin", self.tls.admin.as_mut()),
         ];
         let named = all
             .into_iter()
-            .filter_map(|(key, name, ip)| Some((key, name.as_deref()?, ip?)));
+            .filter_map(|(key, ip)| Some((key, names.get(key)?.as_str(), ip?)));
         named.filter(|(_, name, ip)| counts(name, **ip))
     }
 }
@@ -358,6 +309,18 @@ impl NodeSection {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn each_host_name_is_announced_for_its_own_port() {
+        let text = "id = 1\nclient = 'db:1'\npeer = 'db:2'\nadmin = 'db:3'\nredis_cluster = 'db:4'\ntls_client = 'db:5'";
+        let mut node = NodeSection::from(toml::from_str::<WrittenNode>(text).expect("it is valid"));
+        let written = node.reached_at();
+        node.announce_names();
+        for (_, _, ip) in node.names() {
+            ip.set_ip(Ipv4Addr::LOCALHOST.into());
+        }
+        assert_eq!(node.reached_at(), written);
+    }
 
     #[test]
     fn names_have_a_port_and_are_no_mistyped_ip_addresses() {

@@ -186,6 +186,8 @@ pub struct NodeSection {
     pub archive_days: u32,
     names: Names,
     announced: Names,
+    /// Only of a node that announces another zone than the file has.
+    announced_zone: Option<String>,
 }
 
 /// Further ports of a node, which take only TLS.
@@ -373,6 +375,7 @@ impl Config {
             archive_days: addresses::default_archive_days(),
             names: Names::default(),
             announced: Names::default(),
+            announced_zone: None,
         };
         let config = Config {
             cluster: ClusterSection {
