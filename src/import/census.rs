@@ -40,6 +40,7 @@ pub(crate) async fn take(file: &Path, slots: &Slots, job: &Job<'_>) -> Result<Ce
     job.show.step("checking", bytes, Unit::Bytes);
     let (mut keys, mut turn, mut fits) = (BTreeMap::new(), TURN_BYTES, Ok(()));
     loop {
+        // Asks for no values, since the keys are only checked and counted.
         let item = dump.item(|_| false);
         match item.map_err(|e| Failed::told(format!("{}: {e}", file.display())))? {
             Item::Key(key) if !slots.has_key(key.name) => {

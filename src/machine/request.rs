@@ -364,6 +364,7 @@ impl Request {
         let copied = |command: &Command| matches!(command, Command::Set(_));
         match &self.body {
             Body::Run { commands, terms, .. } => {
+                // A parked request keeps its terms, and `detach` doesn't copy them. A joined write is never parked.
                 (terms.is_empty() || self.is_joined()) && commands.iter().all(copied)
             }
             Body::Prepare(prepare) => prepare.commands.iter().all(|it| copied(it) || it.is_effect()),
@@ -384,7 +385,8 @@ impl Request {
         }
     }
 
-    /// The time that the leader shall give the request's log entry, if any.
+    /// The time that the leader shall give the request's log entry, if any. A [`Condition::At`] goes before a shared time, since it holds
+    /// only at exactly its time.
     #[must_use]
     pub fn at(&self) -> Option<Millis> {
         let Terms { conditions, options } = self.terms()?;

@@ -8,6 +8,9 @@
 //! | `PRODUCERS seconds messages added duplicates` | sets the limits and counters of idempotent producers |
 //! | `MESSAGE producer message [ms number]` | sets or forgets the entry of a producer's message |
 //!
+//! A standby gets the effects of chores, such as adding delayed entries that are due, from its source. So its own leaders must not do them
+//! until it takes over (see [`HELD`]).
+//!
 //! An absent key is no error, since it may have expired.
 
 use bytes::Bytes;
@@ -52,6 +55,7 @@ fn standbyedit(view: View<'_, '_>, a: &mut Args<'_>) -> Done {
     let key = a.key()?;
     let is_feed = view.get(&key).is_some_and(|(value, _)| Feed::of(value).is_some());
     match a.word().as_deref() {
+        // Allowed for feeds too: a takeover sends it to every stream, and fails on any error (`import/lineage.rs`).
         Some("RELEASE") => edit(view, &key, a, |stream| stream.remove_group(HELD)),
         _ if is_feed => Err(Reply::err("ERR STANDBYEDIT cannot change a feed")),
         Some("HOLD") => edit(view, &key, a, Stream::hold),
@@ -80,6 +84,7 @@ fn marks(view: View<'_, '_>, key: &Bytes, a: &mut Args<'_>) -> Done {
 
 fn delayed(view: View<'_, '_>, key: &Bytes, a: &mut Args<'_>) -> Done {
     let (place, fields) = (id(a)?, a.all());
+    // The same bound as for a loaded dump, so that a place can be incremented without an overflow.
     if i64::try_from(place.ms.max(place.seq)).is_err() {
         return Err(Reply::not_an_integer());
     }

@@ -82,7 +82,7 @@ impl Keyspace {
         }
     }
 
-    /// Turns the written keys into changes.
+    /// Turns the written keys into changes. Every key in `before` counts as written.
     fn compare(&mut self, cause: Option<Cause>) {
         let mut changes = std::mem::take(&mut self.open.changes);
         let before = std::mem::take(&mut self.open.before);
@@ -131,6 +131,7 @@ impl Keyspace {
         if self.queues.is_empty() {
             return BTreeMap::new();
         }
+        // The transaction's earlier writes must come before the flush or swap.
         self.compare(None);
         self.open.changes.extend(commands_of(arrangement));
         let keys = self.queues.feeds().map(|(filter, _)| &filter.key);
@@ -141,7 +142,8 @@ impl Keyspace {
             .collect()
     }
 
-    /// Tells consumers to delete a key, which they may not have.
+    /// Tells consumers to delete a key, which they may not have. This is for reserved keys after a flush or swap, since a consumer's own
+    /// command may or may not have spared them (`keyspace/reserved.rs`).
     pub(crate) fn capture_deletion(&mut self, key: &Bytes) {
         if self.queues.want(key) {
             self.open.changes.push(Change::of_key(key, "DEL", Vec::new()));

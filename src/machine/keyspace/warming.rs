@@ -46,6 +46,7 @@ impl Keyspace {
         for (page, tag) in &pages {
             page.warm_head(*tag);
         }
+        // Only tags are compared, since the names aren't loaded yet. A wrong match just loads another key.
         let found: Some64<_> = pages
             .iter()
             .filter_map(|(page, tag)| page.probably(*tag))

@@ -33,7 +33,8 @@ pub struct SessionRow {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct History {
     pub(super) forgotten: Forgotten,
-    /// When the table began to follow [`Rules::LASTING_SESSIONS`], if it had sessions then.
+    /// When the table began to follow [`Rules::LASTING_SESSIONS`], if it had sessions then. Nothing limited the size of those, so the
+    /// table's memory counts only once they are idle (`of_machine.rs`).
     pub(super) upgraded: Option<Millis>,
 }
 
@@ -142,7 +143,8 @@ impl<T: Record> Sessions<T> {
         (forgotten.horizon(), *upgraded, self.queues.ended.len() as u64)
     }
 
-    /// The sessions of clients of which a copy may still come, each with its replies.
+    /// The sessions that go along with slots, each with its replies: those of clients, unless they have ended and so can send no duplicate.
+    /// A gateway's session stays, since it is for one group only (`cluster/rpc/numbering.rs`).
     pub(crate) fn departing(
         &self,
     ) -> impl Iterator<Item = (SessionRow, impl Iterator<Item = (RequestId, &T)>)> {
@@ -179,7 +181,8 @@ impl<T: Record> Sessions<T> {
         }
     }
 
-    /// As [`Sessions::look_up`], for a reply that another shard has sent. That is no use of its session.
+    /// As [`Sessions::look_up`], for a reply that another shard has sent. From [`Rules::LASTING_SESSIONS`] on, a known session keeps its
+    /// age.
     pub(crate) fn look_up_imported(
         &mut self,
         id: RequestId,

@@ -88,7 +88,7 @@ impl Timed {
 #[derive(Debug)]
 pub struct Applied {
     pub response: Response,
-    /// False if the response is no vote that has messages; see [`Notices::of_vote`](quorate_machine::Notices::of_vote).
+    /// Set by `outbox.rs`. If false, a vote has no messages to look up with [`Notices::of_vote`](quorate_machine::Notices::of_vote).
     pub may_have_messages: bool,
     /// What the request has waited for before it was proposed, and for how long.
     pub holds: Vec<(Hold, Duration)>,

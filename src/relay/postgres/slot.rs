@@ -20,10 +20,12 @@ pub(crate) struct Slot {
     pub restart: Lsn,
     pub wal_end: Lsn,
     pub now: Timestamp,
-    /// Whether `synchronous_standby_names` matches the relay.
+    /// Whether `synchronous_standby_names` matches the relay. Then the relay confirms by SQL and not on its stream, so that commits don't
+    /// wait for it (`session.rs`).
     pub is_synchronous: bool,
 }
 
+/// Errs towards true, which is safe: confirming by SQL works for any relay.
 fn matches_standby(setting: &str, application: &str) -> bool {
     setting.contains('*') || setting.to_lowercase().contains(&application.to_lowercase())
 }
@@ -73,9 +75,10 @@ impl Connection {
         }))
     }
 
-    /// Replaces an unusable slot, which waits for all open transactions. The caller has the lock for administration.
+    /// Creates the slot, and drops an unusable one first. Creation waits for all open transactions. The caller has the administration lock.
     pub(crate) async fn create_slot(&mut self, name: &Name) -> Result<()> {
-        // First, so that a crash can't leave a new slot without it.
+        // A new slot doesn't announce older commits. This flag makes the relay apply those from the outbox before it streams
+        // (`recovery::catch_up`). It is set first, so that a crash can't leave a new slot without it.
         self.query(&format!(
             "UPDATE quorate.progress SET is_slot_new = true WHERE name = '{name}'"
         ))

@@ -24,6 +24,7 @@ use quorate_txn::{Execution, Forwarded, Job, Outcome};
 fn request_of(visit: &Visit) -> Execution {
     Execution {
         conditions: visit.conditions.clone(),
+        // A visit has no `id`, so `exec` also stands for a client's number: either keeps a command from blocking.
         exec: visit.never_waits,
         strict: visit.strict,
         is_pipeline: visit.is_pipeline,
@@ -43,6 +44,7 @@ pub(crate) struct Guests {
 }
 
 impl Guests {
+    /// Runs a forwarded job. The answer has its outcome, and what was sent to groups for it, for the gateway's slow log.
     pub(crate) async fn host(self: Arc<Self>, visit: Visit) -> Visited {
         let (planner, context) = (&*self.executor.planner, Context::default());
         let deadline = Instant::now() + home_timeout(planner);
@@ -84,6 +86,7 @@ impl Guests {
         request.commands = commands.ok_or(Visited::NeedsScripts)?;
         let job = Job::forwarded(request, visit.number, visit.keys);
         let mut one = self.executor.batches.scheduled(context, &job, span);
+        // `scheduled` leaves the job empty.
         one.job = job;
         (one.seed, one.gateway) = (visit.seed, visit.gateway);
         if let (Some(user), Some(running)) = (visit.user, &one.running) {
@@ -104,6 +107,7 @@ impl Guests {
         let rights = self.guards.get()?(&self.users, &user)?;
         Some(Guard::new(user, move |command, calls| {
             let checked = rights.check(command);
+            // `calls` is false if the script only asks whether it may call the command.
             stop.fetch_or(calls && checked.is_err(), Ordering::Relaxed);
             checked
         }))

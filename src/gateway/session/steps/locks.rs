@@ -18,6 +18,9 @@ fn locks_for_session(request: &[Bytes]) -> bool {
 
 impl Session {
     /// Returns whether the connection has to end after this copy of a step, which then only gets its recorded replies.
+    ///
+    /// # Errors
+    /// The step must not run, and ends with this outcome instead.
     pub(super) async fn check_locks(
         &self,
         steps: &mut Steps,
@@ -36,6 +39,7 @@ impl Session {
             () if takes && !mutant::is(Mutant::CopyKeepsLock) => StepOutcome::Done(0),
             () => return Ok(false),
         };
+        // `fence` is true if no earlier copy has committed or ever will. If one has, the client gets its replies before the end.
         if kind == Kind::Repeatable || steps.fence(&self.node).await? {
             return Err(instead);
         }
