@@ -73,6 +73,8 @@ pub fn run(options: &HealthOptions) -> Exit {
     let answer = runtime
         .block_on(asking)
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
+    // Dropping it would wait for a DNS lookup that hangs, and a probe would be killed before it has told why it fails.
+    runtime.shutdown_background();
     match answer {
         Ok((is_healthy, text)) => Ok(out::finish(&text, u8::from(!is_healthy))),
         // TLS gives this kind when the node refuses the certificate of this side, which only a living one can do.
