@@ -205,6 +205,13 @@ impl Cluster {
         }
     }
 
+    /// What the nodes have sent to each other so far. For Quorate's own tests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn bytes_between_nodes(&self) -> u64 {
+        self.networks.values().map(Cutting::bytes_sent).sum()
+    }
+
     /// Waits until every group of every running node has a leader and the node has caught up with it.
     ///
     /// # Errors

@@ -203,8 +203,14 @@ bounds! {
     GIVEN_UP_KEYS_MAX = 64 << 10, tiny 0..=1, with [TRACKED_BYTES_MAX], by Swarm;
 
     // ── Scripts, functions and users
-    /// Scripts that a node runs at the same time. Others wait.
+    /// Scripts that a node runs at the same time, and as many again on values at other nodes. Others wait.
     SCRIPTS_RUNNING_MAX = 8, tiny 1..=2, by Test("a_script_waits_while_too_many_run");
+    /// A gateway without a replica copies values up to this size for a transaction. Larger ones stay at their shard's leader.
+    COPIED_VALUE_BYTES_MAX = 32 << 10, tiny 0..=16,
+        by Test("large_values_are_pinned_until_they_are_given_back_or_their_time_is_over");
+    /// Values that a node keeps for such transactions. Further ones have to wait.
+    PINNED_VALUES_MAX = 64 << 10, tiny 4..=16, with [COPIED_VALUE_BYTES_MAX],
+        by Test("large_values_are_pinned_until_they_are_given_back_or_their_time_is_over");
     /// Compiled scripts that an interpreter keeps.
     SCRIPTS_COMPILED_MAX = 256, tiny 1..=2, by Swarm;
     /// Scripts that a node knows by SHA1, all together. Above it, scripts that came with `EVAL` are forgotten, the oldest

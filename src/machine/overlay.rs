@@ -3,6 +3,7 @@
 //! keyspace at once.
 
 mod collections;
+mod elsewhere;
 mod recording;
 pub(crate) mod room;
 mod savepoint;
@@ -13,6 +14,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+pub use self::elsewhere::{Aftermath, Circumstances};
 use self::room::{Claims, Room};
 pub use self::savepoint::Savepoint;
 use super::Command;

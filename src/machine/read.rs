@@ -2,6 +2,7 @@
 //! yet needs that to be logged first.
 
 mod committed;
+mod content;
 mod copy;
 mod doubt;
 mod pipeline;
@@ -12,10 +13,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
+pub use self::content::{KeyContent, as_of, soonest};
 pub use self::copy::{Part, PartStart, ShardCopy};
 use super::commands::Delivery;
 use super::feed::Page;
-use super::keyspace::{Stored, Value};
+use super::keyspace::Stored;
 use super::locks::{Scope, scope_of};
 use super::map::ClusterMap;
 use super::overlay::Overlay;
@@ -70,9 +72,6 @@ pub enum Read {
     /// For any group: what it knows about the session of this id. Only under [`Rules::LASTING_SESSIONS`].
     Session(RequestId),
 }
-
-/// The value and expiry of a key, or `None` if it is absent.
-pub type KeyContent = Option<(Value, Option<Millis>)>;
 
 /// The result of a read.
 #[derive(Debug, Clone, PartialEq)]

@@ -150,6 +150,8 @@ impl Rules {
     pub const SICK_MOVES: Rules = Rules::RELEASE_0_4;
     /// The rules of release 0.5.0.
     pub const RELEASE_0_5: Rules = Rules(7);
+    /// All nodes can pin values for the transactions of others. No log entry depends on it.
+    pub const REMOTE_VALUES: Rules = Rules::RELEASE_0_5;
     /// [`RequestOption::SharedTime`].
     pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
     /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries.

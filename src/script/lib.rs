@@ -62,6 +62,22 @@ pub trait Outside {
     /// The values of these keys, which the overlay doesn't have yet. `None`: they can't be read now.
     fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>>;
 
+    /// Runs a command whose values are in `view`. Some of them may be references to values at other nodes.
+    ///
+    /// # Errors
+    /// Such a value can't be used now.
+    fn run(&self, command: &Command, view: &mut Overlay<'_>) -> Result<Reply, Left> {
+        Ok(command.run(view))
+    }
+
+    /// Replaces such a reference by its value.
+    ///
+    /// # Errors
+    /// As for [`Outside::run`].
+    fn resolve(&self, _key: &Bytes, _view: &mut Overlay<'_>) -> Result<(), Left> {
+        Ok(())
+    }
+
     /// The reply to `TIME`. It stays the same while a script runs.
     fn time(&self) -> Micros;
 
@@ -101,15 +117,21 @@ pub struct RunContext<'a> {
 impl RunContext<'_> {
     /// Gets the values that a command needs and that `view` doesn't have yet.
     fn prepare(&self, command: &Command, view: &mut Overlay<'_>) -> Result<(), Left> {
-        match command.touches() {
-            Touches::Keys(keys) => self.need(keys.into_iter(), view)?,
-            Touches::Everything | Touches::Shard(_) if self.known.borrow().is_some() => {
-                return Err(Left::NeedsAll);
-            }
-            Touches::Everything | Touches::Shard(_) => {}
+        let keys = match command.touches() {
+            Touches::Keys(keys) => keys,
+            _ if self.known.borrow().is_some() => return Err(Left::NeedsAll),
+            Touches::Everything | Touches::Shard(_) => return Ok(()),
+        };
+        self.need(keys.iter().copied(), view)?;
+        if !command.finds_keys() {
+            return Ok(());
         }
+        // Its further keys follow from its elements, and are no arguments that could go to another node with it.
+        keys.iter().try_for_each(|key| self.outside.resolve(key, view))?;
         let too_long = Left::Limit("the keys that the patterns of SORT name are too many or too long");
-        self.need(command.found_keys(view).ok_or(too_long)?.iter(), view)
+        let found = command.found_keys(view).ok_or(too_long)?;
+        self.need(found.iter(), view)?;
+        found.iter().try_for_each(|key| self.outside.resolve(key, view))
     }
 
     fn need<'k>(&self, keys: impl Iterator<Item = &'k Bytes>, view: &mut Overlay<'_>) -> Result<(), Left> {
@@ -182,7 +204,9 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
     if let Err(left) = around.prepare(command, view) {
         return Ran::Left(left);
     }
-    if around.budget.is_brief() && view.work_of(command) > LONG_WORK_ITEMS {
+    // The node that has a remote value estimates the work on it.
+    if around.budget.is_brief() && view.work_of(command) > LONG_WORK_ITEMS && !view.has_remote_value(command)
+    {
         return Ran::Left(Left::Slow);
     }
     view.room = around.room;
@@ -195,7 +219,10 @@ fn perform(command: &Command, view: &mut Overlay<'_>, around: &RunContext<'_>) -
     {
         scan.cover(around.outside.first_shards());
     }
-    let reply = command.run(view);
+    let reply = match around.outside.run(&command, view) {
+        Ok(reply) => reply,
+        Err(left) => return Ran::Left(left),
+    };
     if view.is_out_of_room() {
         return Ran::Left(Left::Memory(view.deferred()));
     }

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -29,6 +29,8 @@ struct Gate {
     changes: AtomicU64,
     /// Reads that wait for the node to be reconnected.
     waiting: Mutex<Vec<Waker>>,
+    /// Bytes that the node has sent to its peers.
+    sent: AtomicU64,
 }
 
 impl Gate {
@@ -48,6 +50,10 @@ impl Cutting {
             peer,
             gate: Arc::default(),
         }
+    }
+
+    pub(crate) fn bytes_sent(&self) -> u64 {
+        self.gate.sent.load(Ordering::Relaxed)
     }
 
     /// Cuts the node off or reconnects it. Connections from before don't survive: they are reset when it is reconnected.
@@ -146,7 +152,9 @@ impl AsyncRead for Through {
 impl AsyncWrite for Through {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         if self.goes()? {
-            return Pin::new(&mut self.stream).poll_write(cx, buf);
+            let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
+            self.gate.sent.fetch_add(written as u64, Ordering::Relaxed);
+            return Poll::Ready(Ok(written));
         }
         Poll::Ready(Ok(buf.len()))
     }

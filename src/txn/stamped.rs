@@ -63,7 +63,10 @@ impl Used {
         }
         let mut used = Used::default();
         for condition in touched {
-            if let Condition::Key { key: name, version } = condition.clone().for_commit() {
+            if let Condition::Key { key: name, version } = condition.clone().for_commit()
+                // A reference is valid only for as long as its transaction.
+                && values.get(&name).is_none_or(|it| it.value().remote().is_none())
+            {
                 used.shards.entry(shard_of(&name)).or_default().push(Key {
                     held: values.get(&name).map(|it| (it.value().to_value(), it.expires())),
                     fate: written.get(&name).copied().unwrap_or(Fate::Read(version)),

@@ -22,6 +22,8 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "data_plane/profiles",
             "data_plane/jobs",
             "data_plane/recent",
+            "data_plane/spare",
+            "data_plane/remote",
             "data_plane/time",
             "data_plane/commit",
             "data_plane/executor",

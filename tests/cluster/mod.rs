@@ -64,6 +64,7 @@ mod quorum_reads;
 mod reads;
 mod redelivery;
 mod refill;
+mod remote_values;
 mod rereads;
 mod reserve;
 mod resharding;

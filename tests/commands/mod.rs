@@ -44,7 +44,7 @@ fn page() -> String {
          over several shards one round of all groups that take part. Reads add nothing to the log. Commands that read first, as the \
          tables say, take that much longer.\n\n\
          On one shard, a command has the complexity that it has in Redis. A command that **moves values** over shards also costs as much as \
-         its result is large, and its sources too if the gateway has no replica of their shards. So `RENAME` and `COPY` take time by the \
+         its result is large, and its sources too if large ones are at different nodes. So `RENAME` and `COPY` take time by the \
          size of the value there. Give the keys the same hash tag to avoid that.\n",
     );
     let groups: BTreeSet<&str> = COMMANDS.iter().map(|spec| spec.group).collect();

@@ -72,6 +72,9 @@ hunts! {
         serves_without_member_key: 2, "a member is cut off";
         replaced_logins_forgotten: 0, "a revoked password is back";
     }
+    OF_REMOTE_VALUES {
+        remote_writes_unseen: 0, CYCLE;
+    }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";
         term_without_entry: 10, REPLACED | "a lost write";

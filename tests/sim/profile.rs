@@ -47,6 +47,8 @@ pub struct Profile {
     pub feed: bool,
     /// Whether links may go through a third node. Otherwise a cut link keeps its two nodes apart, as most scenarios need.
     pub detours: bool,
+    /// Whether scripts and interactive transactions prevail, and gateways without a replica copy hardly any value (`swarm.rs`).
+    pub remote_values: bool,
     pub scenario: Scenario,
 }
 
@@ -196,6 +198,7 @@ impl Profile {
             first_release: 0,
             feed: false,
             detours: false,
+            remote_values: false,
             scenario: match rng.random_range(0..16) {
                 0 | 1 => Scenario::Usurped,
                 2 => Scenario::Amnesia,

@@ -170,6 +170,13 @@ impl Default for Behaviour {
 }
 
 impl Behaviour {
+    /// Lets most of its transactions run at their gateway.
+    pub fn add_computed(&mut self) {
+        self.actions
+            .extend([(Action::Mixed, 2), (Action::Interactive, 2)]);
+        self.scripts = 0.8;
+    }
+
     /// Draws what a run has at all, and from that what each of its clients does.
     pub fn draw(clients: u64, rng: &mut SmallRng) -> Vec<Behaviour> {
         let (mut in_use, others) = (Vec::new(), one_of(rng, &[0.0, 0.0, 0.2, 0.6]));

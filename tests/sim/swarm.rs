@@ -14,7 +14,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::try_join_all;
 use quorate::base::GroupId;
-use quorate::base::bounds::{Bound, CAPTURED_BYTES_MAX, SESSION_IDLE_MS};
+use quorate::base::bounds::{Bound, CAPTURED_BYTES_MAX, COPIED_VALUE_BYTES_MAX, SESSION_IDLE_MS};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use test_support::bounds::{self, Tiny};
@@ -50,6 +50,9 @@ pub fn is_aged(seed: u64) -> bool {
 impl Profile {
     /// The bounds that are tiny in the run of this seed.
     pub fn tiny_bounds(&self, seed: u64) -> Tiny {
+        if self.remote_values {
+            return vec![(&COPIED_VALUE_BYTES_MAX, [0, 3, 16][seed as usize % 3])];
+        }
         if !matches!(self.scenario, Scenario::Swarm { is_aged: true, .. }) {
             return Tiny::new();
         }
@@ -57,6 +60,19 @@ impl Profile {
         let allowed = |bound: &Bound| !self.feed || bound.name != CAPTURED_BYTES_MAX.name;
         let aged_before = seed - seed / 3 - 1;
         bounds::draw(aged_before, allowed)
+    }
+
+    /// A swarm run with more nodes than replicas, in which most values count as too large to be copied.
+    pub fn draw_remote(seed: u64, rng: &mut SmallRng) -> Profile {
+        Profile {
+            founders: one_of(rng, &[4, 5, 6]),
+            remote_values: true,
+            scenario: Scenario::Swarm {
+                combines: seed.is_multiple_of(2),
+                is_aged: false,
+            },
+            ..Profile::draw_swarm(seed, rng)
+        }
     }
 
     pub fn draw_swarm(seed: u64, rng: &mut SmallRng) -> Profile {
@@ -151,6 +167,9 @@ impl World<'_> {
                     workers.push(self.swarm_worker(id).observe(observer).boxed_local());
                 }
             }
+        }
+        if self.profile.remote_values {
+            behaviours.iter_mut().for_each(Behaviour::add_computed);
         }
         for (id, behaviour) in (1..).zip(behaviours) {
             self.tell(&format!("client {id}: {behaviour:?}"));

@@ -19,6 +19,8 @@
 //! | `profiles` | how scripts have behaved in their last runs |
 //! | `jobs` | this node's scheduler, and the tasks that wait for it |
 //! | `recent` | values that its last transactions have written |
+//! | `spare` | empty keyspaces to run commands in |
+//! | `remote` | large values that stay at their node while other gateways use them |
 //! | `time` | the time that clients and scripts see |
 //! | `commit` | two-phase commit: coordinators and recovery |
 //! | `executor` | runs clients' commands |
@@ -33,7 +35,9 @@ pub(crate) mod numbered;
 pub(crate) mod profiles;
 pub(crate) mod pubsub;
 pub(crate) mod recent;
+pub(crate) mod remote;
 pub(crate) mod scripts;
 pub(crate) mod sketch;
+mod spare;
 pub(crate) mod time;
 pub(crate) mod tracking;

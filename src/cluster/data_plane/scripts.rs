@@ -42,7 +42,8 @@ struct Inner {
     bodies: Mutex<Bodies>,
     running: Mutex<BTreeMap<u64, Run>>,
     runs: AtomicU64,
-    slots: Semaphore,
+    /// For runs on values that are here, and for those that wait for other nodes.
+    slots: [Semaphore; 2],
     libraries: Mutex<Arc<Libraries>>,
 }
 
@@ -65,7 +66,7 @@ impl Default for Inner {
             bodies: Mutex::default(),
             running: Mutex::default(),
             runs: AtomicU64::new(0),
-            slots: Semaphore::new(SCRIPTS_RUNNING_MAX.get()),
+            slots: std::array::from_fn(|_| Semaphore::new(SCRIPTS_RUNNING_MAX.get())),
             libraries: Mutex::default(),
         }
     }
@@ -188,10 +189,12 @@ impl Scripts {
     }
 
     /// Waits until fewer than [`SCRIPTS_RUNNING_MAX`] scripts run. The next one may run while its permit is held.
-    pub async fn slot(&self) -> Option<SemaphorePermit<'_>> {
-        SCRIPTS_RUNNING_MAX.note_if(self.inner.slots.available_permits() == 0);
+    /// Those on remote values are counted apart, so that a node that hangs holds up no others.
+    pub async fn slot(&self, is_remote: bool) -> Option<SemaphorePermit<'_>> {
+        let slots = &self.inner.slots[usize::from(is_remote)];
+        SCRIPTS_RUNNING_MAX.note_if(slots.available_permits() == 0);
         // An error would mean that the semaphore is closed, which it never is.
-        self.inner.slots.acquire().await.ok()
+        slots.acquire().await.ok()
     }
 
     /// Adds a run to the list. Its scripts are stopped together.
@@ -399,9 +402,10 @@ mod tests {
     async fn a_script_waits_while_too_many_run() {
         let scripts = Scripts::default();
         let mut running =
-            futures::future::join_all((0..SCRIPTS_RUNNING_MAX.get()).map(|_| scripts.slot())).await;
-        let mut next = Box::pin(scripts.slot());
+            futures::future::join_all((0..SCRIPTS_RUNNING_MAX.get()).map(|_| scripts.slot(false))).await;
+        let mut next = Box::pin(scripts.slot(false));
         assert!(futures::poll!(&mut next).is_pending());
+        assert!(scripts.slot(true).await.is_some());
         running.pop();
         assert!(next.await.is_some());
         SCRIPTS_RUNNING_MAX.assert_reached();

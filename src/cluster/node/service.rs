@@ -89,6 +89,7 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
+            PeerRequest::Remote(request) => Box::pin(self.pins.answer(router, id, *request)),
             PeerRequest::Activity(request) => Box::pin(self.activity.answer(router, id, request)),
             PeerRequest::Visit(visit) => match self.guests.get().and_then(Weak::upgrade) {
                 Some(guests) => Box::pin(guests.host(*visit).map(PeerReply::Visited)),

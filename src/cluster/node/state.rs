@@ -31,6 +31,7 @@ use crate::data_plane::executor::guests::Guests;
 use crate::data_plane::memory::Memory;
 use crate::data_plane::pubsub::events::{self, Missed};
 use crate::data_plane::pubsub::{PubSub, directory, gaps};
+use crate::data_plane::remote::pins::Pins;
 use crate::data_plane::scripts::Scripts;
 use crate::data_plane::tracking::{Sources, Tracking};
 use crate::health::Health;
@@ -91,6 +92,8 @@ pub(crate) struct NodeState {
     pub numbering: Numbering,
     /// Loaded scripts, and those that are running.
     pub scripts: Scripts,
+    /// Large values that the transactions of other gateways use.
+    pub pins: Pins,
     /// The masters that clients of Sentinel were given.
     pub host_masters: HostMasters,
     /// Pauses this node's clients. Set when it begins to serve them.
@@ -188,6 +191,7 @@ impl NodeState {
             traffic: Arc::default(),
             list_open: Arc::default(),
             scripts: Scripts::default(),
+            pins: Pins::new(settings.clone(), memory.clone()),
             host_masters: HostMasters::default(),
             pauser: Arc::default(),
             pubsub: PubSub::new(config.cluster.coordinators),

@@ -24,6 +24,7 @@ use super::payloads::{Admission, Applicant, ClientPause};
 use super::payloads::{CopyReply, CopyRequest};
 use super::payloads::{PubSubReply, PubSubRequest};
 use super::payloads::{TrackReply, TrackRequest};
+use super::remote::{RemoteReply, RemoteRequest};
 use super::visits::{Visit, Visited};
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
@@ -218,6 +219,8 @@ pub enum PeerRequest {
     },
     /// Any node: what it knows of these loans.
     Loans(BTreeSet<u64>),
+    /// A large value that stays at the node while a transaction of the sender uses it.
+    Remote(Box<RemoteRequest>),
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -238,7 +241,8 @@ impl PeerRequest {
             PeerRequest::Copy(CopyRequest::BackupPart { .. })
             | PeerRequest::LastEntries
             | PeerRequest::Delivered { .. }
-            | PeerRequest::Loans(_) => 21,
+            | PeerRequest::Loans(_)
+            | PeerRequest::Remote(_) => 21,
             _ => 20,
         }
     }
@@ -257,10 +261,10 @@ impl PeerRequest {
 
     /// Whether the request may take its group's connection to a peer, and so overtake others. These requests make up the load.
     pub(crate) fn may_be_reordered(&self) -> bool {
-        use PeerRequest::{Begin, BeginBatch, Bundle, Propose, Read, Visit};
+        use PeerRequest::{Begin, BeginBatch, Bundle, Propose, Read, Remote, Visit};
         matches!(
             self,
-            Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Visit(_) | Bundle(_)
+            Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Visit(_) | Bundle(_) | Remote(_)
         )
     }
 
@@ -296,6 +300,7 @@ impl PeerRequest {
                 all.iter().map(ChannelMessage::weight).sum()
             }
             PeerRequest::Script(ScriptRequest::Load(body)) => body.len(),
+            PeerRequest::Remote(request) => request.weight(),
             PeerRequest::NewUsers(users) => users.weight(),
             PeerRequest::Memory(MemoryRequest::Accesses(keys) | MemoryRequest::Uses(keys))
             | PeerRequest::Track(TrackRequest::Keys { keys, .. }) => keys.iter().map(Bytes::len).sum(),
@@ -386,6 +391,7 @@ pub enum PeerReply {
         delivered: Vec<u64>,
         on_their_way: Vec<u64>,
     },
+    Remote(Box<RemoteReply>),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -418,6 +424,7 @@ impl PeerReply {
                 replies.iter().map(Reply::weight).sum()
             }
             PeerReply::Seen(seen) => weight_of(seen),
+            PeerReply::Remote(reply) => reply.weight(),
             PeerReply::Bundled(all) => all.iter().map(|(_, reply)| reply.weight()).sum(),
             PeerReply::Vote(_, messages) => messages.iter().map(ChannelMessage::weight).sum(),
             PeerReply::RankedVote(_, messages) => messages.iter().map(|(_, one)| one.weight()).sum(),
@@ -594,6 +601,29 @@ mod tests {
             codec::encode(&PeerRequest::LastEntries).expect("it can be encoded"),
             [63]
         );
+    }
+
+    #[test]
+    fn messages_about_remote_values_keep_their_bytes() {
+        let (keys, lasts_ms) = (vec![Bytes::from("k")], 9);
+        for (request, bytes) in [
+            (
+                RemoteRequest::Pin {
+                    gateway: 2,
+                    keys,
+                    lasts_ms,
+                },
+                &[66, 0, 2, 1, 1, b'k', 9][..],
+            ),
+            (RemoteRequest::Copy(7), &[66, 2, 7]),
+            (RemoteRequest::Unpin(7), &[66, 3, 7]),
+        ] {
+            let ask = PeerRequest::Remote(Box::new(request));
+            assert_eq!(codec::encode(&ask).expect("it can be encoded"), bytes);
+            assert_eq!(ask.since(), 21);
+        }
+        let reply = PeerReply::Remote(Box::new(RemoteReply::Gone));
+        assert_eq!(codec::encode(&reply).expect("it can be encoded"), [58, 4]);
     }
 
     #[test]

@@ -354,23 +354,30 @@ pub(crate) fn as_script(name: &'static str, args: &[Bytes]) -> Option<Command> {
 }
 
 impl Command {
+    /// The options of a `SORT` with patterns that name keys.
+    fn sort_with_patterns(&self) -> Option<Sort> {
+        let Command::Call(call) = self else { return None };
+        let (name @ ("sort" | "sort_ro"), args) = call.parts() else {
+            return None;
+        };
+        let sort = Sort::parse(&mut Args::new(name, args)).ok();
+        sort.filter(|sort| sort.patterns().any(Pattern::is_key))
+    }
+
+    /// Whether it may have [`Command::found_keys`].
+    #[must_use]
+    pub fn finds_keys(&self) -> bool {
+        self.sort_with_patterns().is_some()
+    }
+
     /// Keys that the command reads in addition to those it names. They depend on the elements in `view`. `None`: their names
     /// are longer than a transaction may be.
     #[must_use]
     pub fn found_keys(&self, view: &Overlay<'_>) -> Option<Vec<Bytes>> {
-        let Command::Call(call) = self else {
-            return Some(Vec::new());
-        };
-        let (name @ ("sort" | "sort_ro"), args) = call.parts() else {
-            return Some(Vec::new());
-        };
-        let Ok(sort) = Sort::parse(&mut Args::new(name, args)) else {
+        let Some(sort) = self.sort_with_patterns() else {
             return Some(Vec::new());
         };
         let patterns: BTreeSet<&Pattern> = sort.patterns().filter(|pattern| pattern.is_key()).collect();
-        if patterns.is_empty() {
-            return Some(Vec::new());
-        }
         // The command itself replies the errors.
         let elements = match sort.source(view) {
             Ok(Some(value)) if sort.limit.is_none() || sort.by.as_ref().is_some_and(Pattern::is_key) => {

@@ -128,6 +128,35 @@ impl Overlay<'_> {
         Ok(())
     }
 
+    /// The room in which a new overlay grants the next claim only if this one would.
+    pub(super) fn room_left(&self) -> Room {
+        let claimed = self.claimed();
+        let (net, held) = match self.room {
+            Room::UNLIMITED => return self.room,
+            room if room.is_used_up_by(claimed) => self.buffered(),
+            _ => (claimed, claimed),
+        };
+        let left = |bytes: u64| {
+            if net > self.room.soft {
+                0
+            } else {
+                bytes.saturating_sub(held)
+            }
+        };
+        Room {
+            soft: self.room.soft.saturating_sub(net),
+            hard: left(self.room.hard),
+            later: left(self.room.later),
+        }
+    }
+
+    /// Adds the claims of a command that has run on another overlay.
+    pub(super) fn add_claims(&self, bytes: u64, was_refused: bool, deferred: Option<u64>) {
+        self.claims.bytes.update(|claimed| claimed + bytes);
+        self.claims.was_refused.update(|before| before || was_refused);
+        self.claims.deferred.update(|before| deferred.or(before));
+    }
+
     /// What the buffered writes will add, and what they take until then, while the old values still exist.
     fn buffered(&self) -> (u64, u64) {
         let (large, mut sums) = (self.claims.large.borrow(), (0, 0));

@@ -13,11 +13,10 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use crate::commands::Need;
 use crate::keyspace::{Keyspace, Stored};
 use crate::overlay::Overlay;
 use crate::values::ValueRef;
-use crate::values::stream::{self, Id, Stream};
+use crate::values::stream::{self, Id};
 use crate::{Failed, Options, RequestOption};
 use quorate_base::{Mutant, Reply, mutant};
 
@@ -59,7 +58,7 @@ impl Yield {
 
 /// The number of elements that can be popped from a value.
 pub(super) fn elements(value: Option<ValueRef<'_>>) -> usize {
-    Need::List.served_by(value, 0) + Need::SortedSet.served_by(value, 0)
+    value.map_or(0, ValueRef::poppable)
 }
 
 /// The `len` of a [`Yield::Peak`] for a stream that has lost a new entry.
@@ -104,13 +103,9 @@ impl Peaks {
             let Some(&(_, first)) = added.first().filter(|(step, _)| *step < self.steps) else {
                 continue;
             };
-            let has_all = |stream: &&Stream| {
-                let mut entries = stream.range(first..);
-                added.iter().all(|(_, id)| entries.any(|(found, _)| found == *id))
-            };
-            let len = match value(&key).and_then(stream::of).filter(has_all) {
+            let len = match value(&key).and_then(|value| delivered_of(value, &added)) {
                 None => ENTRY_DELETED,
-                Some(stream) if stream.groups().any(|(_, group)| group.delivered >= first) => added.len(),
+                Some(delivered) if delivered >= first => added.len(),
                 Some(_) => continue,
             };
             self.lengths.insert(key, len);
@@ -119,7 +114,25 @@ impl Peaks {
     }
 }
 
+/// The largest id that a group of this stream has read. `None` if it may lack one of the entries that were `added`.
+fn delivered_of(value: ValueRef<'_>, added: &[(usize, Id)]) -> Option<Id> {
+    let (first, last) = (added.first()?.1, added.last()?.1);
+    if let Some(remote) = value.remote() {
+        let stream = remote.outline.stream?;
+        let has_all = stream.oldest <= first && stream.newest >= last && stream.deleted < first;
+        return has_all.then_some(stream.delivered.unwrap_or_default());
+    }
+    let stream = stream::of(value)?;
+    let mut entries = stream.range(first..);
+    let has_all = added.iter().all(|(_, id)| entries.any(|(found, _)| found == *id));
+    let delivered = stream.groups().map(|(_, group)| group.delivered).max();
+    has_all.then_some(delivered.unwrap_or_default())
+}
+
 fn newest(value: ValueRef<'_>) -> Option<Id> {
-    let id = stream::of(value)?.newest_id()?;
+    let id = match value.remote() {
+        Some(remote) => remote.outline.stream?.newest,
+        None => stream::of(value)?.newest_id()?,
+    };
     (!mutant::is(Mutant::BatchesHideEntries)).then_some(id)
 }

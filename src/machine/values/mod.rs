@@ -8,7 +8,8 @@
 //!         ├─ Locked(Box<Locked>)    a string that is a lock with a fencing token
 //!         ├─ Chunked(Arc<Chunks>)   a long string of which parts were changed
 //!         ├─ Json(Short)            a short JSON document; long ones are `Large`
-//!         └─ SessionLock(Box<…>)    a lock that ends with a connection
+//!         ├─ SessionLock(Box<…>)    a lock that ends with a connection
+//!         └─ Remote(Arc<Remote>)    only at gateways: a reference to a value at another node
 //! ```
 //!
 //! As in Redis, a collection that has become large stays large until its key is removed. A collection is never stored
@@ -31,6 +32,7 @@ mod marks;
 pub mod members;
 pub mod packed;
 mod ranked;
+mod remote;
 pub mod set;
 mod stored;
 pub mod stream;
@@ -53,6 +55,7 @@ pub use locked::{Locked, SessionLock};
 pub use marks::Marks;
 pub use members::{Cursor, Members, Page};
 pub use packed::{Item, PACKED_BYTES_MAX, Packed};
+pub use remote::{Outline, Remote};
 pub use stored::{Blob, Key};
 pub use text::Text;
 
@@ -88,6 +91,8 @@ pub enum Value {
     Json(json::Short),
     /// A string that `LOCK … SESSION` has written.
     SessionLock(Box<SessionLock>),
+    #[serde(skip)]
+    Remote(Arc<Remote>),
 }
 
 const _: () = assert!(size_of::<Value>() == 16);
@@ -125,7 +130,8 @@ impl Value {
             | Value::Flagged(_)
             | Value::Locked(_)
             | Value::SessionLock(_)
-            | Value::Chunked(_) => None,
+            | Value::Chunked(_)
+            | Value::Remote(_) => None,
             Value::Packed(kind, _) => Some(*kind),
             Value::Large(large) => Some(large.kind()),
             Value::Json(_) => Some(Kind::Json),
@@ -141,7 +147,7 @@ impl Value {
             Value::Locked(locked) => Some(Text::Blob(&locked.owner)),
             Value::SessionLock(held) => Some(Text::Blob(&held.lock.owner)),
             Value::Chunked(chunks) => Some(Text::Chunks(chunks)),
-            Value::Packed(..) | Value::Large(_) | Value::Json(_) => None,
+            Value::Packed(..) | Value::Large(_) | Value::Json(_) | Value::Remote(_) => None,
         }
     }
 
@@ -155,6 +161,7 @@ impl Value {
             Value::Flagged(flagged) => flagged.weight(),
             Value::Locked(locked) => locked.weight(),
             Value::SessionLock(held) => held.weight(),
+            Value::Remote(remote) => remote.outline.weight,
             Value::Chunked(chunks) => chunks.len(),
         }
     }
@@ -187,7 +194,8 @@ impl Value {
             | Value::Locked(_)
             | Value::SessionLock(_)
             | Value::Chunked(_)
-            | Value::Json(_) => false,
+            | Value::Json(_)
+            | Value::Remote(_) => false,
             Value::Packed(_, packed) => packed.bytes() == 0,
             Value::Large(large) => large.len() == 0 && large.kind() != Kind::Stream,
         }
@@ -210,6 +218,7 @@ impl Value {
             Value::SessionLock(held) => held.mix(held.lock.owner.hash()),
             Value::Chunked(chunks) => chunks.digest(),
             Value::Json(short) => Kind::Json.seed() ^ short.0.hash(),
+            Value::Remote(remote) => remote.id,
         }
     }
 
@@ -225,6 +234,7 @@ impl Value {
             Value::SessionLock(held) => held.mix(xxh3_64(&held.lock.owner)),
             Value::Chunked(chunks) => chunks.digest_by_walk(),
             Value::Json(short) => Kind::Json.seed() ^ xxh3_64(&short.0),
+            Value::Remote(remote) => remote.id,
         }
     }
 

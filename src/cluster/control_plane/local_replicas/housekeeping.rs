@@ -15,6 +15,7 @@ use crate::control_plane::monitors::leader_watch::LeaderWatch;
 use crate::control_plane::placement::leaders::steering::{Course, Steering};
 use crate::data_plane::blocking::blocked_clients::BlockedClients;
 use crate::data_plane::memory::Memory;
+use crate::data_plane::remote::pins::Pins;
 use crate::data_plane::tracking::Sources;
 use crate::rpc::router::Router;
 use crate::settings::Settings;
@@ -36,6 +37,7 @@ pub(crate) struct Housekeeping {
     pub groups: Arc<Groups>,
     pub blocked_clients: BlockedClients,
     pub sources: Sources,
+    pub pins: Pins,
     pub memory: Memory,
     pub settings: Settings,
     pub leader_watch: LeaderWatch,
@@ -68,6 +70,7 @@ impl Housekeeping {
             let here = |node| node == self.router.me() || linked.contains(&node);
             self.blocked_clients.tidy(&self.groups, here);
             self.sources.tidy(&self.router);
+            self.pins.tidy(here);
             self.memory.tend(&groups, &linked, self.router.me(), &self.router);
             for group in &groups {
                 group.end_turns(|holder| matches!(holder, Holder::Waiter { node, .. } if !here(node)));

@@ -258,6 +258,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
         groups: Arc::clone(&inner.groups),
         blocked_clients: inner.node_state.blocked_clients.clone(),
         sources: inner.node_state.sources.clone(),
+        pins: inner.node_state.pins.clone(),
         memory: inner.node_state.memory.clone(),
         settings: inner.node_state.settings.clone(),
         leader_watch: inner.node_state.leader_watch.clone(),

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::blocking::queued_client::QueuedClient;
-use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh, READ};
+use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh, Large, READ};
 use crate::data_plane::executor::conflicts::Conflicts;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
@@ -161,7 +161,13 @@ impl GroupTurns {
         let keys: Vec<Bytes> = touched.iter().filter_map(Condition::key).cloned().collect();
         let Ok(now) = self
             .fetcher
-            .fetch(context, &keys, Fresh::Newest, Instant::now() + READ)
+            .fetch(
+                context,
+                &keys,
+                Fresh::Newest,
+                Large::Refer(READ),
+                Instant::now() + READ,
+            )
             .await
         else {
             return keys;

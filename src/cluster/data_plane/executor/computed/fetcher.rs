@@ -1,7 +1,8 @@
 //! Fetches the values of keys, for commands that run at the gateway.
 //!
 //! Values from a replica on this node are shared, not copied. So if another node leads the shard, only small
-//! values may come from there; for large ones, the gateway waits until its own replica has caught up.
+//! values may come from there; for large ones, the gateway waits until its own replica has caught up. Without a replica, large
+//! values stay at the leader (`data_plane/remote/`).
 
 use std::collections::BTreeMap;
 use std::iter::Zip;
@@ -23,14 +24,18 @@ use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::reader::{ReadOptions, Reader};
 use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::recent::Recent;
+use crate::data_plane::remote::references;
 use crate::rpc::errors::unexpected;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
+use quorate_base::bounds::COPIED_VALUE_BYTES_MAX;
 use quorate_base::database::key_in;
 use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
 use quorate_base::{Error, GroupId, Millis, Reply, Result, RetryReason};
 use quorate_machine::key_table::KeyTable;
-use quorate_machine::{Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Seen, Shard, Terms};
+use quorate_machine::{
+    Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Rules, Seen, Shard, Terms, soonest,
+};
 use quorate_raft::Group;
 use quorate_txn::{Optimistic, Stamped, Work};
 
@@ -56,6 +61,14 @@ pub(crate) enum Fresh {
     Turn,
     /// From this node, for keys that a script finds. Others rarely write those, and then the next run begins with the newest values.
     Found,
+}
+
+/// What to do with a large value that only other nodes have.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Large {
+    Copy,
+    /// Get a reference, which has to stay valid for so long.
+    Refer(Duration),
 }
 
 pub(crate) struct Fetcher {
@@ -95,18 +108,20 @@ impl Fetcher {
     /// They are those that this gateway has just written, or those of a follower here, unless `fresh` speaks against that.
     ///
     /// # Errors
-    /// [`Error::Invalid`] if the values of a shard without a replica here exceed [`REPLIES_BYTES_MAX`]; [`Error::is_moved`] if a shard
+    /// [`Error::Invalid`] if the values that are copied from one shard exceed [`REPLIES_BYTES_MAX`]; [`Error::is_moved`] if a shard
     /// doesn't have all of its keys any more; otherwise as for a read.
     pub(crate) async fn fetch(
         &self,
         context: &Context,
         keys: &[Bytes],
         fresh: Fresh,
+        large: Large,
         deadline: Instant,
     ) -> Result<ByKey> {
         let mut fetched = ByKey::with_capacity_and_hasher(keys.len(), <_>::default());
         let rest = self.fetch_here(keys, fresh, &mut fetched);
-        self.fetch_rest(context, rest, deadline, &mut fetched).await?;
+        self.fetch_rest(context, rest, large, deadline, &mut fetched)
+            .await?;
         Ok(fetched)
     }
 
@@ -152,12 +167,13 @@ impl Fetcher {
         &self,
         context: &Context,
         rest: Vec<(u16, Vec<Bytes>)>,
+        large: Large,
         deadline: Instant,
         fetched: &mut ByKey,
     ) -> Result<()> {
         let reads = rest
             .iter()
-            .map(|(shard, keys)| self.fetch_of(context, *shard, keys, deadline));
+            .map(|(shard, keys)| self.fetch_of(context, *shard, keys, large, deadline));
         for (seen, (_, keys)) in join_all(reads).await.into_iter().zip(rest) {
             fetched.extend(keys.into_iter().zip(seen?));
         }
@@ -172,6 +188,7 @@ impl Fetcher {
         &self,
         context: &Context,
         keys: &[Bytes],
+        large: Large,
         deadline: Instant,
     ) -> Result<ByKey> {
         let (ring, mut by_shard) = (self.planner.ring(), BTreeMap::<u16, Vec<Bytes>>::new());
@@ -179,7 +196,7 @@ impl Fetcher {
             by_shard.entry(ring.shard_of(key)).or_default().push(key.clone());
         }
         let mut fetched = ByKey::default();
-        self.fetch_rest(context, Vec::from_iter(by_shard), deadline, &mut fetched)
+        self.fetch_rest(context, Vec::from_iter(by_shard), large, deadline, &mut fetched)
             .await?;
         Ok(fetched)
     }
@@ -205,23 +222,34 @@ impl Fetcher {
         context: &Context,
         shard: u16,
         keys: &[Bytes],
+        large: Large,
         deadline: Instant,
     ) -> Result<InOrder> {
         let group = GroupId::Shard(shard);
         let read = |most| self.reader.read(context, shard, values_of(keys, most), deadline);
-        let mut seen = match self.router.follower(group) {
-            Some(_) => read(SMALL_VALUES_BYTES).await?,
-            None => read(REPLIES_BYTES_MAX as u64).await?,
+        let lasts = match large {
+            Large::Refer(lasts) if self.planner.agreed_rules() >= Rules::REMOTE_VALUES => Some(lasts),
+            _ => None,
+        };
+        let mut seen = match (self.router.follower(group), lasts) {
+            (Some(_), _) => read(SMALL_VALUES_BYTES).await?,
+            // Many small values shouldn't take a second round trip.
+            (None, Some(_)) => read((COPIED_VALUE_BYTES_MAX.get() * keys.len().div_ceil(32)) as u64).await?,
+            (None, None) => read(REPLIES_BYTES_MAX as u64).await?,
         };
         let here = self
             .router
             .live_replica(group)
             .filter(|_| !self.router.is_refilling());
         if let (Seen::TooMuch(_), Some(here)) = (&seen, &here) {
-            seen = match self.read_large(here, keys, deadline).await {
-                Some(seen) => seen,
-                None => read(REPLIES_BYTES_MAX as u64).await?,
-            };
+            seen = self.read_large(here, keys, deadline).await.unwrap_or(seen);
+        }
+        match (&seen, lasts) {
+            (Seen::TooMuch(_), Some(lasts)) => {
+                seen = Box::pin(references::pin(&self.router, group, keys, lasts, deadline)).await?;
+            }
+            (Seen::TooMuch(_), None) if here.is_some() => seen = read(REPLIES_BYTES_MAX as u64).await?,
+            _ => {}
         }
         match seen {
             Seen::Values { held, touched } => Ok(self.observed(held, touched)),
@@ -365,7 +393,9 @@ impl Fetcher {
                 _ => None,
             }));
         }
-        let seen = self.fetch_of(context, shard, &keys, deadline).await?;
+        let seen = self
+            .fetch_of(context, shard, &keys, Large::Copy, deadline)
+            .await?;
         for (key, (held, _)) in keys.iter().zip(seen) {
             whole.set(key, held);
         }
@@ -429,16 +459,4 @@ fn has_changed(group: &Group, key: &[u8], stamped: &Stamped) -> bool {
         let shard = machine.as_shard();
         shard.is_some_and(|shard| shard.has_changed(key, stamped.version, stamped.since))
     })
-}
-
-/// When a key or the first field of its hash expires.
-pub(crate) fn soonest(held: &KeyContent) -> Option<Millis> {
-    let (value, expires) = held.as_ref()?;
-    value.view().next_expiry().into_iter().chain(*expires).min()
-}
-
-/// What is left of a key at `time`, if nobody writes it.
-pub(crate) fn as_of(held: KeyContent, time: Millis) -> KeyContent {
-    let (mut value, expires) = held.filter(|(_, expires)| expires.is_none_or(|at| at > time))?;
-    (value.drop_expired(time) == 0 || !value.is_empty()).then_some((value, expires))
 }

@@ -71,7 +71,7 @@ impl Functions {
     /// # Errors
     /// The outer one is a failure of this node, the inner one an error in the code.
     pub async fn try_library(&self, code: Bytes) -> Result<std::result::Result<Library, Reply>> {
-        let _slot = self.scripts.slot().await;
+        let _slot = self.scripts.slot(false).await;
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
         let end = || stop.store(true, Ordering::Relaxed);

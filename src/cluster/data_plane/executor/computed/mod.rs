@@ -1,7 +1,9 @@
 //! Jobs that run at the gateway, on values that were read before. Their results count only once `batches/` has committed them.
 
+mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod functions;
+mod rehearsal;
 pub(crate) mod run;
 pub(crate) mod runner;
 mod task;

@@ -21,11 +21,12 @@ use crate::data_plane::executor::context::Context;
 use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::profiles::{ScriptProfile, ScriptProfiles};
 use crate::data_plane::scripts::{Scripts, run_within};
+use crate::data_plane::spare;
 use crate::rpc::sent::Sent;
 use quorate_base::bounds::RECENT_KEYS_MAX;
 use quorate_base::{Error, Events, Micros, Millis, Result};
+use quorate_host::is_simulated;
 use quorate_machine::key_table::KeySet;
-use quorate_machine::keyspace::Keyspace;
 use quorate_machine::{Command, Condition, Libraries, Peaks, Publication, RequestOption, Room, Rules, Terms};
 use quorate_script::{Budget, Left, Random, RunContext};
 use quorate_txn::{Changes, Scratch, Transaction, Used};
@@ -43,11 +44,6 @@ const IN_PLACE: Duration = Duration::from_millis(1);
 /// A run in place is given up after this time, or after so many Lua instructions of one transaction.
 const IN_PLACE_MAX: Duration = Duration::from_millis(5);
 const IN_PLACE_INSTRUCTIONS_MAX: u64 = 100_000;
-
-thread_local! {
-    /// The empty keyspace that this thread's last run has left behind.
-    static SPARE: Cell<Option<Keyspace>> = const { Cell::new(None) };
-}
 
 /// A transaction to run.
 pub(crate) struct Task {
@@ -168,11 +164,27 @@ impl Run {
         // A script that runs alone may take longer than a request waits for a shard.
         values.deadline = values.deadline.filter(|_| self.shared);
         let began = Instant::now();
+        if whole.is_none() && values.are_remote() {
+            Box::pin(self.rehearse(&mut values)).await;
+        }
         let Some(results) = whole.is_none().then(|| self.in_place(&values)).flatten() else {
             return self.in_thread(context, scripts, fetcher, values, whole).await;
         };
         context.sent.note(Sent::Ran(began.elapsed()));
         Ok(results)
+    }
+
+    /// Gets the answers of other nodes in advance, if that is better than a thread that waits for them (`rehearsal.rs`).
+    async fn rehearse(&self, values: &mut Values) {
+        let mut commands = self.tasks.iter().flat_map(|task| &task.commands);
+        let is_plain = |command: &Command| !matches!(command, Command::Eval(_));
+        if is_simulated() {
+            values
+                .rehearse(|copy| drop(self.run(copy, None, Place::Thread)))
+                .await;
+        } else if commands.next().is_some_and(is_plain) && commands.next().is_none() {
+            values.rehearse(|copy| drop(self.in_place(&copy))).await;
+        }
     }
 
     /// `None` if the run needs a thread.
@@ -208,7 +220,7 @@ impl Run {
         let alone = self.tasks.iter().filter(|_| !self.shared);
         let stops: Vec<_> = alone.map(|task| Arc::clone(&task.stop)).collect();
         let stop = || stops.iter().for_each(|stop| stop.store(true, Ordering::Relaxed));
-        let _slot = scripts.slot().await;
+        let _slot = scripts.slot(values.are_remote()).await;
         let (began, limit) = (Instant::now(), self.time_limit);
         // The conditions of a timed run hold only at its time.
         let (read, validates) = (
@@ -236,7 +248,7 @@ impl Run {
                 *values.read.conditions.lock() = whole.touched;
                 whole.keyspace
             }
-            None => SPARE.take().unwrap_or_default(),
+            None => spare::take(),
         };
         let mut scratch = Scratch::of(keyspace, values.now, self.events.is_some());
         scratch.follow(self.rules);
@@ -262,7 +274,7 @@ impl Run {
             }
         };
         if let Some(known) = known.into_inner() {
-            SPARE.set(scratch.into_values().emptied(known.iter()));
+            spare::give_back(scratch.into_values(), known.iter());
         }
         Some(Results { done, ..results })
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::fetcher::{Fetcher, Fresh, READ};
+use super::fetcher::{Fetcher, Fresh, Large, READ};
 use super::functions::Functions;
 use super::run::{Done, Results, Run, Task};
 use super::values::{Surroundings, Values};
@@ -15,6 +15,7 @@ use crate::data_plane::executor::shards::reader::{ReadOptions, Reader};
 use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::memory::Memory;
 use crate::data_plane::profiles::ScriptProfiles;
+use crate::data_plane::remote::references;
 use crate::data_plane::scripts::{Running, Scripts};
 use crate::rpc::known_users::KnownUsers;
 use crate::settings::Settings;
@@ -80,8 +81,10 @@ impl Runner {
             }
             Ok(Arc::default())
         };
+        // A timed run's conditions are digests of whole values.
+        let large = at.map_or(self.references_until(latest), |_| Large::Copy);
         let (values, libraries) = tokio::join!(
-            Values::read(&self.surroundings, context, keys, fresh, at, limit),
+            Values::read(&self.surroundings, context, keys, (fresh, large), at, limit),
             libraries
         );
         let tasks = batch.iter().map(|one| Task::of(one)).collect();
@@ -89,8 +92,23 @@ impl Runner {
         let run = self.new_run(tasks, libraries?, is_shared);
         // After a conflict, a further run does count as waiting: it would overwrite what was written meanwhile.
         let _working = matches!(batch, [one] if one.job.conflicts == 0).then(|| context.callers.begin_work());
-        run.perform(context, &self.scripts, &self.fetcher, values?, whole)
-            .await
+        let mut results = run
+            .perform(context, &self.scripts, &self.fetcher, values?, whole)
+            .await?;
+        self.complete(&mut results.commands).await?;
+        Ok(results)
+    }
+
+    /// References for a transaction that may begin a script until `deadline`, and commit after that.
+    pub(crate) fn references_until(&self, deadline: Instant) -> Large {
+        let more = self.settings.script_time_limit() + self.planner.request_timeout();
+        Large::Refer(deadline.saturating_duration_since(Instant::now()) + more)
+    }
+
+    /// See [`references::complete`].
+    pub(crate) async fn complete(&self, commands: &mut [Command]) -> Result<()> {
+        let deadline = Instant::now() + self.planner.request_timeout();
+        references::complete(&self.planner.router, commands, deadline).await
     }
 
     /// Runs one command on values that are [given](Values::given).

@@ -10,19 +10,25 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::fetcher::{ByKey, Fetched, Fetcher, Fresh, as_of, soonest};
+use super::dispatch::Dispatch;
+use super::fetcher::{ByKey, Fetched, Fetcher, Fresh, Large};
+use super::rehearsal::{Question, Rehearsals};
 use super::validating::ReadSet;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::time::{ClusterTime, TOLERANCE_MS};
 use crate::data_plane::pubsub::PubSub;
+use crate::data_plane::remote::references::{self, Answer};
+use crate::rpc::remote::RemoteRequest;
 use crate::rpc::router::Router;
 use quorate_base::slot::SLOTS;
 use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
 use quorate_host::{BoxFuture, is_simulated};
-use quorate_machine::{ChannelMessage, Condition, KeyContent};
+use quorate_machine::overlay::Overlay;
+use quorate_machine::values::Value;
+use quorate_machine::{ChannelMessage, Command, Condition, KeyContent, as_of, soonest};
 use quorate_ring::Ring;
-use quorate_script::Outside;
+use quorate_script::{Left, Outside};
 
 /// Only runs with a thread of their own get larger values.
 pub(crate) const SMALL_BYTES: usize = 32 << 10;
@@ -93,10 +99,18 @@ pub(crate) struct Values {
     latest_time: Cell<Option<Micros>>,
     /// See [`Outside::first_shards`]. A script may call `SCAN` many times.
     first_shards: OnceCell<Arc<[u16]>>,
+    /// For the keys that scripts find.
+    large: Large,
+    /// Whether a command has got a reference to a value at another node.
+    has_references: Cell<bool>,
+    /// See [`Dispatch::spent`].
+    spent: RefCell<BTreeMap<Bytes, usize>>,
+    /// Set once the run is rehearsed. Its time stays the same from then on.
+    rehearsals: Option<Arc<Rehearsals>>,
 }
 
 impl Values {
-    /// Reads the values of `keys`, with `fresh` as for `Fetcher::fetch`. Further ones can be read until `deadline`. With `at`, the
+    /// Reads the values of `keys`, with `fresh` and `large` as for `Fetcher::fetch`. Further ones can be read until `deadline`. With `at`, the
     /// commands see the keys as they will be at that time, and their commit is valid only then.
     ///
     /// # Errors
@@ -105,11 +119,14 @@ impl Values {
         around: &Arc<Surroundings>,
         context: &Context,
         keys: &[Bytes],
-        fresh: Fresh,
+        (fresh, large): (Fresh, Large),
         at: Option<Millis>,
         deadline: Instant,
     ) -> Result<Values> {
-        let ready = around.fetcher.fetch(context, keys, fresh, deadline).await?;
+        let ready = around
+            .fetcher
+            .fetch(context, keys, fresh, large, deadline)
+            .await?;
         around.time.sure().await;
         Ok(Values {
             lag: Cell::new(if at.is_some() {
@@ -120,6 +137,7 @@ impl Values {
             is_timed: at.is_some(),
             are_given: false,
             deadline: Some(deadline),
+            large,
             ..Values::given(around, ready, at.unwrap_or_default(), None)
         })
     }
@@ -150,6 +168,10 @@ impl Values {
             script_time: Cell::new(script_time),
             latest_time: Cell::default(),
             first_shards: OnceCell::new(),
+            large: Large::Copy,
+            has_references: Cell::default(),
+            spent: RefCell::default(),
+            rehearsals: None,
         }
     }
 
@@ -157,7 +179,8 @@ impl Values {
     /// the earliest expiry among the values, since the shards have reported them as not expired. `expiry_of_all` is that of a run on all
     /// keys.
     pub(crate) fn begin(&mut self, expiry_of_all: Option<Millis>) {
-        if self.is_timed || self.are_given && mutant::is(Mutant::DraftTimeStandsStill) {
+        let is_set = self.is_timed || self.rehearsals.is_some();
+        if is_set || self.are_given && mutant::is(Mutant::DraftTimeStandsStill) {
             return;
         }
         // This also advances the clock from which scripts get their `TIME`.
@@ -202,6 +225,69 @@ impl Values {
             has_thread: false,
             read: Arc::default(),
             ..self.clone()
+        })
+    }
+
+    /// Whether one of the values that were read before the run is at another node.
+    pub(super) fn are_remote(&self) -> bool {
+        self.ready.borrow().values().any(|(held, _)| is_remote(held))
+    }
+
+    /// Repeats `rehearse` on copies of these values, until it has an answer to all that it asks other nodes (`rehearsal.rs`).
+    pub(super) async fn rehearse(&mut self, rehearse: impl Fn(Values)) {
+        self.begin(None);
+        if is_simulated() {
+            // A script may write the time that it sees, and its requests would then differ each time.
+            self.script_time
+                .update(|seen| seen.or_else(|| Some(self.around.time.hybrid.next())));
+        }
+        let rehearsals = Arc::clone(self.rehearsals.insert(Arc::default()));
+        let (around, deadline) = (Arc::clone(&self.around), self.read_deadline());
+        while Instant::now() < deadline {
+            rehearse(Values {
+                has_thread: is_simulated(),
+                read: Arc::default(),
+                ..self.clone()
+            });
+            let Some((node, request)) = rehearsals.take_question() else {
+                return;
+            };
+            let answer = references::ask(&around.router, node, request.clone(), deadline).await;
+            rehearsals.add((node, request), answer);
+        }
+    }
+
+    /// The time until which to wait for another node.
+    fn read_deadline(&self) -> Instant {
+        let usual = || Instant::now() + self.around.planner.request_timeout();
+        self.deadline.unwrap_or_else(usual)
+    }
+
+    /// Asks the node that has a remote value.
+    fn ask(&self, question: Question) -> std::result::Result<Answer, Left> {
+        let rehearsed = self.rehearsals.as_ref().and_then(|all| all.answer_to(&question));
+        // A command on a copy may take long.
+        let is_copy = matches!(question.1, RemoteRequest::Copy(_));
+        if rehearsed.is_none() || is_copy {
+            self.is_heavy.set(true);
+        }
+        match rehearsed {
+            Some(answer) if self.has_thread || !is_copy => Ok(answer),
+            None if !self.failed.get() && self.may_wait() => {
+                let asking =
+                    references::ask(&self.around.router, question.0, question.1, self.read_deadline());
+                let answer = self.runtime.block_on(asking);
+                self.failed.set(matches!(answer, Answer::Lost));
+                Ok(answer)
+            }
+            _ => Err(Left::Unread),
+        }
+    }
+
+    fn dispatch<T>(&self, work: impl FnOnce(Dispatch<'_>) -> T) -> T {
+        work(Dispatch {
+            ask: &|node, request| self.ask((node, request)),
+            spent: &self.spent,
         })
     }
 
@@ -289,15 +375,12 @@ impl Values {
         if rest.is_empty() {
             return Some(());
         }
-        let deadline = self
-            .deadline
-            .unwrap_or_else(|| Instant::now() + self.around.planner.request_timeout());
         // The time of these reads counts as that of the script.
         let context = Context::default();
-        let read = self
-            .around
-            .fetcher
-            .fetch_rest(&context, rest, deadline, &mut ready);
+        let read =
+            self.around
+                .fetcher
+                .fetch_rest(&context, rest, self.large, self.read_deadline(), &mut ready);
         self.failed
             .update(|failed| failed || !self.may_wait() || self.runtime.block_on(read).is_err());
         (!self.failed.get()).then_some(())
@@ -340,10 +423,22 @@ impl Outside for Values {
                 self.is_heavy.set(true);
                 self.has_thread.then_some(())?;
             }
+            self.has_references.update(|has| has || is_remote(&held));
             self.read.conditions.lock().push(condition);
             all.push(held);
         }
         Some(all)
+    }
+
+    fn run(&self, command: &Command, view: &mut Overlay<'_>) -> std::result::Result<Reply, Left> {
+        if !self.has_references.get() {
+            return Ok(command.run(view));
+        }
+        self.dispatch(|dispatch| dispatch.run(command, view))
+    }
+
+    fn resolve(&self, key: &Bytes, view: &mut Overlay<'_>) -> std::result::Result<(), Left> {
+        self.dispatch(|dispatch| dispatch.copy(key, view))
     }
 
     fn time(&self) -> Micros {
@@ -382,7 +477,14 @@ impl Outside for Values {
     }
 }
 
+fn is_remote(held: &KeyContent) -> bool {
+    matches!(held, Some((Value::Remote(_), _)))
+}
+
+/// Whether no command on this value takes long at this node.
 fn is_small(held: &KeyContent) -> bool {
-    held.as_ref()
-        .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
+    is_remote(held)
+        || held
+            .as_ref()
+            .is_none_or(|(value, _)| value.weight() <= SMALL_BYTES)
 }

@@ -1,10 +1,9 @@
 //! The keys of all shards, for scripts with commands such as `KEYS` and `DBSIZE`. The keys of shards with a replica here are shared,
 //! not copied, so that costs no more than a list of the slots.
 
-use super::fetcher::{as_of, soonest};
 use quorate_base::Millis;
 use quorate_machine::keyspace::{Keyspace, Object};
-use quorate_machine::{Condition, KeyContent};
+use quorate_machine::{Condition, KeyContent, as_of, soonest};
 
 /// All keys, and the conditions that no shard has changed.
 #[derive(Default)]

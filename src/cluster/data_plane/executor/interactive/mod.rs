@@ -172,6 +172,9 @@ impl Drafts {
                 self.runner.memory.make_room_for(*bytes);
                 Error::Again(RetryReason::Evicting)
             }
+            Some(Done::Left(Left::Unread)) => {
+                Error::Retry("the node that has one of the transaction's large values doesn't answer".into())
+            }
             _ => Error::Retry("the command could not be run".into()),
         })
     }
@@ -192,7 +195,8 @@ impl Drafts {
             let turn = watching.widen(turns, context, &missing, draft.keys()).await;
             // Also after a conflict, which ends the turn as one that was used.
             watching.keep(turns, turn, &[]);
-            let versions = self.reads.read(context, draft, &missing).await?;
+            let large = self.runner.references_until(draft.deadline);
+            let versions = self.reads.read(context, draft, &missing, large).await?;
             watching.keep(turns, None, &versions);
         }
         Ok(missing)
@@ -220,6 +224,7 @@ impl Drafts {
                 watching.note_exec(false);
                 return Ok(());
             }
+            self.runner.complete(&mut request.commands).await?;
             let turns = &self.executor.key_turns;
             let mut turn = watching.end(turns, context).await;
             if let Some(turn) = &mut turn {

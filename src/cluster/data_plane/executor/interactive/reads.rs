@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::Failure;
 use super::draft::{Draft, weight_of};
 use super::moment::Moment;
-use crate::data_plane::executor::computed::fetcher::{ByKey, Fetcher};
+use crate::data_plane::executor::computed::fetcher::{ByKey, Fetcher, Large};
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::plans::Plans;
@@ -28,6 +28,7 @@ use crate::data_plane::executor::time_limit::TimeLimit;
 use quorate_base::limits::SMALL_VALUES_BYTES;
 use quorate_base::{Mutant, Result, RetryReason, mutant};
 use quorate_machine::Condition;
+use quorate_machine::values::Value;
 use quorate_txn::{Driver, Job, Next, Outcome, Tried, serve};
 
 /// How often keys are read that change again before they are checked. After that, they count as a conflict, which leads to turns.
@@ -48,6 +49,7 @@ impl DraftReads {
         context: &Context,
         draft: &mut Draft,
         keys: &[Bytes],
+        large: Large,
     ) -> std::result::Result<Vec<Condition>, Failure> {
         let (router, is_first) = (&self.planner.router, draft.uses() == 0);
         if is_first {
@@ -55,7 +57,7 @@ impl DraftReads {
         }
         let mut tries = 0;
         loop {
-            let fetched = self.fetch(context, keys).await?;
+            let fetched = self.fetch(context, keys, large).await?;
             let found = keys.iter().filter_map(|key| Some(fetched.get(key)?.1.clone()));
             let found: Vec<Condition> = found.collect();
             let now = self.time.now();
@@ -104,12 +106,12 @@ impl DraftReads {
     fn add(&self, draft: &mut Draft, fetched: ByKey) {
         for (key, fetched) in fetched {
             let mut bytes = weight_of(&fetched.0);
-            let is_string = fetched
-                .0
-                .as_ref()
-                .is_some_and(|(value, _)| value.view().type_name() == "string");
-            if bytes > SMALL_VALUES_BYTES as usize && !is_string && self.planner.has_replica_of(&key) {
-                // It is shared with that replica. A write copies only a part of a collection, but may copy all of a string.
+            let is_shared = |(value, _): &(Value, _)| match value {
+                Value::Remote(remote) => !remote.outline.is_string,
+                value => value.kind().is_some() && self.planner.has_replica_of(&key),
+            };
+            if bytes > SMALL_VALUES_BYTES as usize && fetched.0.as_ref().is_some_and(is_shared) {
+                // A replica has the same memory. A write copies only a part of a collection, but may copy all of a string.
                 bytes = SMALL_VALUES_BYTES as usize;
             }
             draft.hold(key, fetched, bytes);
@@ -149,10 +151,11 @@ impl DraftReads {
         changed.and_then(Condition::key).cloned().unwrap_or_default()
     }
 
-    async fn fetch(&self, context: &Context, keys: &[Bytes]) -> Result<ByKey> {
+    async fn fetch(&self, context: &Context, keys: &[Bytes], large: Large) -> Result<ByKey> {
         let mut fetching = Fetching {
             fetcher: &self.fetcher,
             keys,
+            large,
             job: Job::default(),
             limit: TimeLimit::new(&self.planner, context),
             found: ByKey::default(),
@@ -166,6 +169,7 @@ impl DraftReads {
 struct Fetching<'a> {
     fetcher: &'a Fetcher,
     keys: &'a [Bytes],
+    large: Large,
     job: Job,
     limit: TimeLimit<'a>,
     found: ByKey,
@@ -180,7 +184,7 @@ impl Driver for Fetching<'_> {
         let deadline = self.limit.span(Duration::ZERO).deadline;
         let fetched = self
             .fetcher
-            .fetch_current(self.limit.context, self.keys, deadline)
+            .fetch_current(self.limit.context, self.keys, self.large, deadline)
             .await;
         let result = fetched.map(|found| {
             self.found = found;

@@ -1,0 +1,208 @@
+//! A gateway's requests about values that are pinned at other nodes. It turns their ids into references, and back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use crate::rpc::errors::{not_read, unexpected};
+use crate::rpc::messages::{PeerReply, PeerRequest};
+use crate::rpc::remote::{Content, Operand, RemoteReply, RemoteRequest};
+use crate::rpc::router::Router;
+use quorate_base::limits::{REPLIES_BYTES_MAX, WORK_BYTES_MAX};
+use quorate_base::{Error, GroupId, NodeId, Reply, Result};
+use quorate_machine::overlay::Aftermath;
+use quorate_machine::values::{Remote, Value};
+use quorate_machine::{Command, KeyContent, Seen};
+
+/// Time for a node to hear that a value isn't needed any more.
+const UNPIN: Duration = Duration::from_secs(1);
+
+/// A node that takes longer is asked whether it is alive, and has as long for that answer.
+const PROBE_AFTER: Duration = Duration::from_secs(1);
+
+pub(crate) const TOO_LARGE: &str = "a command needs more than 132 MiB from another node: \
+    give its keys the same hash tag, or send it to a node with a replica of their shards";
+const _: () = assert!(REPLIES_BYTES_MAX == 132 << 20);
+
+/// The answer to a [`RemoteRequest::Run`] or a [`RemoteRequest::Copy`].
+#[derive(Clone)]
+pub(crate) enum Answer {
+    Ran(Reply, Aftermath, Vec<(Bytes, KeyContent)>),
+    Copied(Value),
+    TooLarge,
+    /// The node hasn't answered, or no longer has a value.
+    Lost,
+}
+
+/// Unpins a value when it is dropped.
+struct Guard {
+    router: Router,
+    node: NodeId,
+    id: u64,
+}
+
+impl Drop for Guard {
+    fn drop(&mut self) {
+        let (router, node, request) = (
+            self.router.clone(),
+            self.node,
+            request(RemoteRequest::Unpin(self.id)),
+        );
+        quorate_host::spawn_unless_ending(async move {
+            // Without this message, the value is dropped when its time is over.
+            router.ask_node(node, &request, Instant::now() + UNPIN).await;
+        });
+    }
+}
+
+fn request(request: RemoteRequest) -> PeerRequest {
+    PeerRequest::Remote(Box::new(request))
+}
+
+/// What to send for a value, to the node that has it if it is remote.
+pub(crate) fn operand(value: Value) -> Operand {
+    match value {
+        Value::Remote(remote) => Operand::Pinned(remote.id, remote.outline.clone()),
+        value => Operand::Whole(value),
+    }
+}
+
+fn referring(router: &Router, node: NodeId, content: Content) -> KeyContent {
+    let (operand, expires) = content?;
+    let value = match operand {
+        Operand::Whole(value) => value,
+        Operand::Pinned(id, outline) => {
+            let router = router.clone();
+            let guard = Arc::new(Guard { router, node, id });
+            Value::Remote(Arc::new(Remote {
+                node,
+                id,
+                outline,
+                guard,
+            }))
+        }
+    };
+    Some((value, expires))
+}
+
+/// Reads values at their shard's leader. Large ones are references, which are valid for as long as the transaction `lasts`.
+///
+/// # Errors
+/// As for a read.
+pub(crate) async fn pin(
+    router: &Router,
+    shard: GroupId,
+    keys: &[Bytes],
+    lasts: Duration,
+    deadline: Instant,
+) -> Result<Seen> {
+    let (keys, lasts_ms) = (keys.to_vec(), lasts.as_millis() as u64);
+    let request = request(RemoteRequest::Pin {
+        gateway: router.me(),
+        keys,
+        lasts_ms,
+    });
+    match router.ask(shard, &request, deadline).await.map_err(not_read)? {
+        PeerReply::Remote(reply) => match *reply {
+            RemoteReply::Pinned {
+                node,
+                values,
+                touched,
+            } => {
+                let held = values.into_iter().map(|one| referring(router, node, one));
+                let held = held.collect();
+                Ok(Seen::Values { held, touched })
+            }
+            _ => Err(Error::Invalid(TOO_LARGE.into())),
+        },
+        PeerReply::Seen(seen) => Ok(seen),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// Sends a request once. Only this node has its values, so no other one could answer.
+pub(crate) async fn ask(router: &Router, node: NodeId, question: RemoteRequest, deadline: Instant) -> Answer {
+    if question.weight() > REPLIES_BYTES_MAX {
+        return Answer::TooLarge;
+    }
+    let request = request(question);
+    let reply = tokio::select! {
+        biased;
+        reply = router.ask_node(node, &request, deadline) => reply,
+        () = until_silent(router, node) => None,
+    };
+    let Some(PeerReply::Remote(reply)) = reply else {
+        return Answer::Lost;
+    };
+    match *reply {
+        RemoteReply::Ran {
+            reply,
+            aftermath,
+            written,
+        } => {
+            let refer = |(key, content)| (key, referring(router, node, content));
+            Answer::Ran(reply, aftermath, written.into_iter().map(refer).collect())
+        }
+        RemoteReply::Copied(value) => Answer::Copied(value),
+        RemoteReply::TooLarge => Answer::TooLarge,
+        RemoteReply::Gone | RemoteReply::Pinned { .. } => Answer::Lost,
+    }
+}
+
+/// Tells a node that hangs from a command that takes long. The job then has time left to run again, at the shard's next leader.
+async fn until_silent(router: &Router, node: NodeId) {
+    loop {
+        sleep(PROBE_AFTER).await;
+        if router
+            .ask_node(node, &PeerRequest::Release, Instant::now() + PROBE_AFTER)
+            .await
+            .is_none()
+        {
+            return;
+        }
+    }
+}
+
+/// Fetches the values that a commit has to contain whole, because no commands can repeat what was done to them.
+///
+/// # Errors
+/// One of them is lost or too large.
+pub(crate) async fn complete(router: &Router, commands: &mut [Command], deadline: Instant) -> Result<()> {
+    // Before any is fetched: many copies of one value take no memory until then.
+    let remote_bytes = |command: &Command| match command {
+        Command::Put {
+            value: Some((Value::Remote(remote), _)),
+            ..
+        } => remote.outline.weight,
+        _ => 0,
+    };
+    let bytes: usize = commands.iter().map(remote_bytes).sum();
+    if bytes > WORK_BYTES_MAX {
+        let why =
+            format!("a transaction may have {WORK_BYTES_MAX} bytes at the most; this one stores {bytes}");
+        return Err(Error::Invalid(why));
+    }
+    for command in commands {
+        let Command::Put {
+            value: Some((value, _)),
+            ..
+        } = command
+        else {
+            continue;
+        };
+        let Some(&Remote { node, id, .. }) = value.view().remote() else {
+            continue;
+        };
+        *value = match Box::pin(ask(router, node, RemoteRequest::Copy(id), deadline)).await {
+            Answer::Copied(whole) => whole,
+            _ => {
+                return Err(Error::Unavailable(format!(
+                    "node {node} has not sent a large value"
+                )));
+            }
+        };
+    }
+    Ok(())
+}
