@@ -1,7 +1,7 @@
 //! The client's side of a resumable connection (`docs/resumable.md`), without I/O.
 
 use crate::resp::{read_reply, render};
-use crate::wire::encode;
+use crate::wire::{encode, encode_bytes};
 
 pub const HELLO: &[u8] = b"HELLO RESUMABLE\r\n";
 const PIECE_BYTES: usize = 512 << 10;
@@ -10,14 +10,6 @@ const PIECE_BYTES: usize = 512 << 10;
 pub fn pipeline(lines: &str) -> Vec<u8> {
     let encoded = |line: &str| encode(&line.split(' ').collect::<Vec<_>>());
     lines.split_terminator("; ").flat_map(encoded).collect()
-}
-
-fn message(words: &[&[u8]]) -> Vec<u8> {
-    let mut out = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-    }
-    out
 }
 
 /// A frame, or another line, such as an error: that has only a `kind`.
@@ -98,11 +90,11 @@ impl Resumable {
             format!("{:032x}", self.session),
             (self.steps_done + 1).to_string(),
         );
-        let mut out = message(&[b"RESUME", session.as_bytes(), number.as_bytes(), &self.state]);
+        let mut out = encode_bytes(&[b"RESUME", session.as_bytes(), number.as_bytes(), &self.state]);
         let mut pieces = self.sent.chunks(PIECE_BYTES);
         let last = pieces.next_back().unwrap_or_default();
-        out.extend(pieces.flat_map(|piece| message(&[b"PART", piece])));
-        out.extend(message(&[kind, last]));
+        out.extend(pieces.flat_map(|piece| encode_bytes(&[b"PART", piece])));
+        out.extend(encode_bytes(&[kind, last]));
         out
     }
 
@@ -110,7 +102,7 @@ impl Resumable {
     pub fn step(&mut self, bytes: &[u8]) -> Vec<u8> {
         assert!(bytes.len() <= PIECE_BYTES, "too much for one step");
         self.sent.extend(bytes);
-        message(&[b"STEP", bytes])
+        encode_bytes(&[b"STEP", bytes])
     }
 
     pub fn accept(&mut self, frame: &Frame) {
@@ -141,7 +133,7 @@ impl Resumable {
             return Vec::new();
         };
         self.state = state;
-        message(&[b"BEHIND", b""])
+        encode_bytes(&[b"BEHIND", b""])
     }
 
     /// The argument for `TXN STATUS`, and the requests whose outcome that tells.

@@ -108,12 +108,10 @@ impl Talk {
     /// Closes all slots, and copies the shard as for a backup.
     pub fn copy(&mut self) -> ShardCopy {
         let (id, slots) = (u64::MAX, SlotSet::all());
-        self.ask(Request::anonymous(Body::Slots(Box::new(SlotStep::Close {
-            id,
-            slots,
-        }))));
+        let request = |step| Request::anonymous(Body::Slots(Box::new(step)));
+        self.ask(request(SlotStep::Close { id, slots }));
         let copy = self.state().copy(id).expect("no transaction is open");
-        self.ask(Request::anonymous(Body::Slots(Box::new(SlotStep::Reopen { id }))));
+        self.ask(request(SlotStep::Reopen { id }));
         copy
     }
 

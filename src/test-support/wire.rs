@@ -119,7 +119,7 @@ impl Client {
     pub fn pipeline(&mut self, requests: &[Vec<String>]) -> io::Result<Vec<Reply>> {
         let bytes: Vec<u8> = requests.iter().flat_map(|request| encode(request)).collect();
         self.send(&bytes)?;
-        requests.iter().map(|_| self.receive()).collect()
+        self.receive_items(requests.len())
     }
 
     /// Runs the commands in MULTI and EXEC, and returns EXEC's reply.
@@ -153,6 +153,7 @@ impl Client {
         let wrong = || Error::new(ErrorKind::InvalidData, format!("not a reply: {line:?}"));
         let (kind, rest) = line.split_at_checked(1).ok_or_else(wrong)?;
         let number = || rest.parse::<i64>().map_err(|_| wrong());
+        let size = || usize::try_from(number()?).map_err(|_| wrong());
         match kind {
             "+" => Ok(Reply::Simple(rest.into())),
             "-" => Ok(Reply::Error(rest.into())),
@@ -168,23 +169,18 @@ impl Client {
             },
             "*" => match usize::try_from(number()?) {
                 Err(_) => Ok(Reply::NilArray),
-                Ok(size) => {
-                    let items: io::Result<_> = (0..size).map(|_| self.receive()).collect();
-                    Ok(Reply::Array(items?))
-                }
+                Ok(size) => self.receive_items(size).map(Reply::Array),
             },
             "_" => Ok(Reply::Nil),
-            ">" | "~" | "%" => {
-                let size = usize::try_from(number()?).map_err(|_| wrong())? * if kind == "%" { 2 } else { 1 };
-                let items: io::Result<_> = (0..size).map(|_| self.receive()).collect();
-                Ok(if kind == ">" {
-                    Reply::Push(items?)
-                } else {
-                    Reply::Array(items?)
-                })
-            }
+            ">" => self.receive_items(size()?).map(Reply::Push),
+            "~" => self.receive_items(size()?).map(Reply::Array),
+            "%" => self.receive_items(2 * size()?).map(Reply::Array),
             _ => Err(wrong()),
         }
+    }
+
+    fn receive_items(&mut self, count: usize) -> io::Result<Vec<Reply>> {
+        (0..count).map(|_| self.receive()).collect()
     }
 
     /// A second handle to the connection, for sending while another thread waits for replies.
@@ -194,9 +190,16 @@ impl Client {
 }
 
 pub fn encode<S: AsRef<str>>(request: &[S]) -> Vec<u8> {
-    let args = request.iter().map(AsRef::as_ref);
-    let args: Vec<String> = args.map(|arg| format!("${}\r\n{arg}\r\n", arg.len())).collect();
-    format!("*{}\r\n{}", request.len(), args.concat()).into_bytes()
+    let words: Vec<&[u8]> = request.iter().map(|word| word.as_ref().as_bytes()).collect();
+    encode_bytes(&words)
+}
+
+pub(crate) fn encode_bytes(words: &[&[u8]]) -> Vec<u8> {
+    let mut out = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    out
 }
 
 /// The request with owned words.

@@ -49,11 +49,9 @@ struct Turn;
 
 impl Turn {
     fn take() -> Turn {
-        let mut clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
-        while *clusters >= CLUSTERS_MAX {
-            clusters = ENDED.wait(clusters).unwrap_or_else(PoisonError::into_inner);
-        }
-        *clusters += 1;
+        let clusters = CLUSTERS.lock().unwrap_or_else(PoisonError::into_inner);
+        let clusters = ENDED.wait_while(clusters, |clusters| *clusters >= CLUSTERS_MAX);
+        *clusters.unwrap_or_else(PoisonError::into_inner) += 1;
         Turn
     }
 }

@@ -1,6 +1,6 @@
 //! Starts a Redis on a free port, in a temporary folder, with a clock that the test sets, and stops it.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{BufReader, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::os::unix::fs::FileExt;
@@ -12,6 +12,7 @@ use quorate_base::resp::Protocol;
 use tempfile::TempDir;
 
 use crate::resp::{Reply, read_reply};
+use crate::wire::encode_bytes;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 const CLOCK: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/redis/clock.c");
@@ -54,8 +55,7 @@ impl Server {
             .status()
             .expect("rustc links with cc, so it is there");
         assert!(built.success(), "cc: {built}");
-        let clock = OpenOptions::new().create_new(true).write(true).open(&path);
-        let clock = clock.expect("a file for the clock");
+        let clock = File::create_new(&path).expect("a file for the clock");
         set(&clock, 0, 0);
         let free = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a free port");
         let addr = free.local_addr().expect("its address");
@@ -124,16 +124,9 @@ impl Connection {
     }
 
     pub fn call(&mut self, args: &[Vec<u8>]) -> Reply {
-        let mut out = format!("*{}\r\n", args.len()).into_bytes();
-        for arg in args {
-            out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-            out.extend_from_slice(arg);
-            out.extend_from_slice(b"\r\n");
-        }
-        self.stream
-            .get_mut()
-            .write_all(&out)
-            .expect("the server takes the command");
+        let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
+        let sent = self.stream.get_mut().write_all(&encode_bytes(&words));
+        sent.expect("the server takes the command");
         read_reply(&mut self.stream).expect("the server replies")
     }
 
