@@ -41,14 +41,19 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, tempfile::TempDir> for Bui
     }
 }
 
-/// Otherwise a follower could get entries after a gap, and the replication stream would never end.
-#[tokio::test]
-async fn a_read_that_begins_before_the_log_returns_nothing_and_sets_the_flag() {
-    let dir = tempfile::tempdir().expect("temp dir");
-    let journal = Journal::open(open_store(dir.path()).expect("store")).expect("journal");
-    let mut log = LogStore::new(3, journal.clone(), Arc::default());
-    let id = openraft::testing::log_id::<TypeConfig>;
-    let blank = |index| Entry::new(id(1, 1, index), EntryPayload::Blank);
+fn blank(index: u64) -> Entry {
+    let id = openraft::testing::log_id::<TypeConfig>(1, 1, index);
+    Entry::new(id, EntryPayload::Blank)
+}
+
+async fn apply_blank(machine: &mut StateMachine, index: u64) {
+    let entries = futures::stream::iter([Ok::<_, std::io::Error>((blank(index), None))]);
+    machine.apply(entries).await.expect("applies");
+}
+
+/// The entries are blank, and belong to group 3.
+fn journal_with_ten_entries(dir: &std::path::Path) -> Journal {
+    let journal = Journal::open(open_store(dir).expect("store")).expect("journal");
     let encoded = (0..10).map(|index| entry::encode(&blank(index)).expect("encodes"));
     let append = Record::Append {
         group: 3,
@@ -56,6 +61,16 @@ async fn a_read_that_begins_before_the_log_returns_nothing_and_sets_the_flag() {
         entries: encoded.collect(),
     };
     journal.append(vec![append], None).expect("taken");
+    journal
+}
+
+/// Otherwise a follower could get entries after a gap, and the replication stream would never end.
+#[tokio::test]
+async fn a_read_that_begins_before_the_log_returns_nothing_and_sets_the_flag() {
+    let dir = tempfile::tempdir().expect("temp dir");
+    let journal = journal_with_ten_entries(dir.path());
+    let mut log = LogStore::new(3, journal.clone(), Arc::default());
+    let id = openraft::testing::log_id::<TypeConfig>;
     let mark = log.purged_reads();
     log.purge(id(1, 1, 4)).await.expect("purges");
     let read = log.limited_get_log_entries(5, 8).await.expect("reads");
@@ -70,16 +85,9 @@ async fn a_read_that_begins_before_the_log_returns_nothing_and_sets_the_flag() {
 #[tokio::test]
 async fn a_replica_that_comes_back_knows_that_it_had_more_log() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let journal = Journal::open(open_store(dir.path()).expect("store")).expect("journal");
+    let journal = journal_with_ten_entries(dir.path());
     let new_log = || LogStore::new(3, journal.clone(), Arc::default());
     let id = openraft::testing::log_id::<TypeConfig>;
-    let encoded = (0..10).map(|index| entry::encode(&Entry::new(id(1, 1, index), EntryPayload::Blank)));
-    let append = Record::Append {
-        group: 3,
-        first: 0,
-        entries: encoded.collect::<Result<_, _>>().expect("encodes"),
-    };
-    journal.append(vec![append], None).expect("taken");
     let (mut log, vote) = (new_log(), Vote::new_committed(2, 1));
     log.save_vote(&vote).await.expect("saves");
     assert!(!log.look_back(false).await.expect("reads").is_lacking());
@@ -103,14 +111,9 @@ async fn a_replica_that_comes_back_knows_that_it_had_more_log() {
 async fn a_snapshot_that_is_finished_late_does_not_replace_a_newer_one() {
     let (dir, _, mut machine) = Builder(usize::MAX).build().await.expect("a store");
     let (_other_dir, _, mut other) = Builder(usize::MAX).build().await.expect("a store");
-    let entry = |index| {
-        let id = openraft::testing::log_id::<TypeConfig>(1, 1, index);
-        let entry = Entry::new(id, EntryPayload::Blank);
-        futures::stream::iter([Ok::<_, std::io::Error>((entry, None))])
-    };
-    machine.apply(entry(1)).await.expect("applies");
+    apply_blank(&mut machine, 1).await;
     let mut older = machine.get_snapshot_builder().await;
-    other.apply(entry(2)).await.expect("applies");
+    apply_blank(&mut other, 2).await;
     let newer = other.get_snapshot_builder().await.build_snapshot().await;
     let newer = newer.expect("writes");
     let installed = machine.install_snapshot(&newer.meta, newer.snapshot).await;
@@ -129,17 +132,12 @@ async fn a_snapshot_that_is_finished_late_does_not_replace_a_newer_one() {
 #[tokio::test]
 async fn after_a_failed_write_the_last_snapshot_stays_and_the_next_one_succeeds() {
     let (dir, _, mut machine) = Builder(usize::MAX).build().await.expect("a store");
-    let entry = |index| {
-        let id = openraft::testing::log_id::<TypeConfig>(1, 1, index);
-        let entry = Entry::new(id, EntryPayload::Blank);
-        futures::stream::iter([Ok::<_, std::io::Error>((entry, None))])
-    };
-    machine.apply(entry(1)).await.expect("applies");
+    apply_blank(&mut machine, 1).await;
     let first = machine
         .write(machine.cut().expect("it has its keys"))
         .await
         .expect("writes");
-    machine.apply(entry(2)).await.expect("applies");
+    apply_blank(&mut machine, 2).await;
     let (folder, away) = (dir.path().join("snapshots"), dir.path().join("away"));
     std::fs::rename(&folder, &away).expect("the folder can be moved away");
     let failed = machine.write(machine.cut().expect("it has its keys")).await;

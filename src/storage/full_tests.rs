@@ -9,13 +9,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, sync_channel};
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 
-use super::journal_tests::{Contents, contents, entries, purge};
-use super::{
-    Create, Database, Directory, Disk, DiskFile, DiskReader, Done, Journal, Record, Space, Store, Synced,
-};
+use super::journal_tests::{Contents, contents, entries, open_with_flusher, purge, vote};
+use super::{Create, Database, Directory, Disk, DiskFile, DiskReader, Done, Journal, Record, Space, Store};
 
 /// So small that every other frame starts a new segment, and large frames need a segment of their own size.
 const SEGMENT_BYTES: u64 = 4096;
@@ -145,20 +142,16 @@ fn append(journal: &Journal, record: Record) -> Receiver<io::Result<()>> {
 }
 
 fn records() -> Vec<Record> {
-    let vote = |name: &'static str| Record::Vote {
-        group: 1,
-        vote: Bytes::from_static(name.as_bytes()),
-    };
     let small = (1..12).map(|first| entries(1, first, 1, 1500));
     let large = [
-        vote("one"),
+        vote(1, b"one"),
         entries(1, 12, 1, 10_000),
         entries(2, 1, 3, 700),
         purge(1, 8),
     ];
     small
         .chain(large)
-        .chain([entries(1, 13, 2, 2500), vote("two")])
+        .chain([entries(1, 13, 2, 2500), vote(1, b"two")])
         .collect()
 }
 
@@ -230,18 +223,11 @@ fn closing_a_journal_with_a_full_disk_reports_records_as_not_durable() {
 fn a_frame_that_was_written_but_not_synced_is_durable_after_the_next_start() {
     let dir = tempfile::tempdir().expect("temp dir");
     let disk = Filling::open(dir.path(), ENDLESS);
-    let (sender, flusher) = sync_channel(1);
-    let keep = move |flusher| {
-        sender
-            .send(flusher)
-            .map(|()| None)
-            .map_err(|_| io::Error::other("the test has ended"))
-    };
     let store = Store::open(Arc::new(disk.clone())).expect("the store opens");
-    let journal = Journal::open_with(store, &keep, Box::new(Synced::tell)).expect("the journal opens");
+    let (journal, mut flusher) = open_with_flusher(store);
     let _never_told = append(&journal, entries(1, 1, 1, 10));
-    assert!(flusher.recv().expect("it was handed over").write_waiting());
-    drop(journal);
+    assert!(flusher.write_waiting());
+    drop((flusher, journal));
     assert_eq!(disk.unsynced.lock().len(), 1);
 
     let journal = open(&disk);

@@ -4,10 +4,10 @@ use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::mpsc::sync_channel;
 
 use bytes::Bytes;
 
+use super::journal_tests::append;
 use super::{Inspection, Journal, Record, Snapshots, open_store};
 
 fn open(dir: &Path) -> Inspection {
@@ -19,13 +19,6 @@ fn open(dir: &Path) -> Inspection {
         journal,
         snapshots,
     }
-}
-
-fn write(journal: &Journal, records: Vec<Record>) {
-    let (done, durable) = sync_channel(1);
-    let done = Box::new(move |result| drop(done.send(result)));
-    journal.append(records, Some(done)).expect("it is queued");
-    durable.recv().expect("the flusher runs").expect("it is written");
 }
 
 /// Four of these fill a segment.
@@ -72,7 +65,7 @@ fn segments_and_snapshots_that_come_and_go_are_no_faults() {
                     name,
                     meta: Bytes::new(),
                 };
-                write(&open.journal, vec![entry(index), current, purge(index - 1)]);
+                append(&open.journal, vec![entry(index), current, purge(index - 1)]);
                 open.snapshots.discard(&format!("s{}", index - 1));
                 open.snapshots.tidy();
             }
@@ -88,7 +81,7 @@ fn segments_and_snapshots_that_come_and_go_are_no_faults() {
 fn damage_counts_as_long_as_its_segment_is_needed() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = open(dir.path());
-    (1..=6).for_each(|index| write(&open.journal, vec![entry(index)]));
+    (1..=6).for_each(|index| append(&open.journal, vec![entry(index)]));
     let oldest = dir.path().join("journal/0001.seg");
     let file = File::options().write(true).open(&oldest).expect("it is there");
     file.write_all_at(b"rot", 1_500_000).expect("it can be written");
@@ -96,8 +89,8 @@ fn damage_counts_as_long_as_its_segment_is_needed() {
         scrubbed_faults(&open),
         [format!("{} has a corrupt frame", oldest.display())]
     );
-    write(&open.journal, vec![purge(6)]);
-    (7..=8).for_each(|index| write(&open.journal, vec![entry(index)]));
+    append(&open.journal, vec![purge(6)]);
+    (7..=8).for_each(|index| append(&open.journal, vec![entry(index)]));
     assert_eq!(open.faults().len(), 0);
 
     // It is a spare now, which a start reads, too.

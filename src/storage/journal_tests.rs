@@ -13,15 +13,28 @@ use rand::{RngExt, SeedableRng};
 
 use super::segments::FOLDER as DIR;
 use super::slot::Slot;
-use super::{Done, GroupLog, Journal, Record, Stretch, open_store, open_store_keeping};
+use super::{
+    Done, Flusher, GroupLog, Journal, Record, Store, Stretch, Synced, open_store, open_store_keeping,
+};
 
-fn open(dir: &Path) -> Journal {
+pub(super) fn open(dir: &Path) -> Journal {
     Journal::open(open_store(dir).expect("store opens")).expect("journal opens")
 }
 
 /// Opens a journal that holds at most `bytes` of entries in memory.
 pub(super) fn open_keeping(dir: &Path, bytes: usize) -> Journal {
     Journal::open(open_store_keeping(dir, bytes).expect("store opens")).expect("journal opens")
+}
+
+/// Opens a journal whose flusher has no thread, so that the test decides when it writes and syncs.
+pub(super) fn open_with_flusher(store: Store) -> (Journal, Flusher) {
+    let (sender, flusher) = std::sync::mpsc::sync_channel(1);
+    let keep = move |flusher| {
+        assert!(sender.send(flusher).is_ok());
+        Ok(None)
+    };
+    let journal = Journal::open_with(store, &keep, Box::new(Synced::tell)).expect("journal opens");
+    (journal, flusher.recv().expect("it was handed over"))
 }
 
 /// Everything that a group's log contains, with entries from memory or disk.
@@ -77,6 +90,16 @@ pub(super) fn entries(group: u32, first: u64, count: u64, size: usize) -> Record
     }
 }
 
+pub(super) fn vote(group: u32, vote: &[u8]) -> Record {
+    let vote = Bytes::copy_from_slice(vote);
+    Record::Vote { group, vote }
+}
+
+pub(super) fn committed(group: u32, id: &[u8]) -> Record {
+    let id = Bytes::copy_from_slice(id);
+    Record::Committed { group, id }
+}
+
 pub(super) fn purge(group: u32, upto: u64) -> Record {
     Record::Purge {
         group,
@@ -89,31 +112,14 @@ pub(super) fn purge(group: u32, upto: u64) -> Record {
 fn acknowledged_records_survive_reopening() {
     let dir = tempfile::tempdir().expect("temp dir");
     let journal = open(dir.path());
-    append(
-        &journal,
-        vec![
-            Record::Vote {
-                group: 1,
-                vote: Bytes::from_static(b"v1"),
-            },
-            entries(1, 1, 9, 10),
-        ],
-    );
+    append(&journal, vec![vote(1, b"v1"), entries(1, 1, 9, 10)]);
     append(&journal, vec![entries(2, 1, 3, 200_000)]);
     append(
         &journal,
         vec![Record::Truncate { group: 1, from: 6 }, entries(1, 6, 1, 77)],
     );
     append(&journal, vec![purge(1, 2)]);
-    journal
-        .append(
-            vec![Record::Committed {
-                group: 1,
-                id: Bytes::from_static(b"c"),
-            }],
-            None,
-        )
-        .expect("taken");
+    journal.append(vec![committed(1, b"c")], None).expect("taken");
     let before = [1, 2].map(|group| contents(&journal, group));
     drop(journal);
     let journal = open(dir.path());
@@ -132,6 +138,12 @@ pub(super) fn segments(dir: &Path) -> Vec<std::path::PathBuf> {
     paths
 }
 
+/// Number of the first frame in a segment.
+pub(super) fn first_frame(segment: &Path) -> u64 {
+    let bytes = std::fs::read(segment).expect("reads");
+    u64::from_le_bytes(bytes[12..20].try_into().expect("eight bytes"))
+}
+
 pub(super) fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
     let mut bytes = std::fs::read(path).expect("reads");
     change(&mut bytes);
@@ -139,19 +151,16 @@ pub(super) fn change(path: &Path, change: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn refused(dir: &Path) -> String {
-    let before: Vec<_> = segments(dir)
-        .iter()
-        .map(std::fs::read)
-        .map(Result::unwrap)
-        .collect();
+    let files = || -> Vec<_> {
+        let read = |path| std::fs::read(path).expect("reads");
+        segments(dir).into_iter().map(read).collect()
+    };
+    let before = files();
     let refused = Journal::open(open_store(dir).expect("store opens")).err();
-    let after: Vec<_> = segments(dir)
-        .iter()
-        .take(before.len())
-        .map(std::fs::read)
-        .map(Result::unwrap)
-        .collect();
-    assert!(before == after, "a refused journal must not be changed");
+    assert!(
+        files().starts_with(&before),
+        "a refused journal must not be changed"
+    );
     refused.expect("must be refused").to_string()
 }
 
@@ -255,12 +264,8 @@ fn an_incomplete_frame_at_the_start_of_a_reused_segment_is_dropped() {
         append(&journal, vec![purge(1, round.saturating_sub(2))]);
     }
     let newest = |dir: &Path| {
-        let paths = segments(dir);
-        let first = |path: &Path| {
-            let bytes = std::fs::read(path).expect("reads");
-            u64::from_le_bytes(bytes[12..20].try_into().expect("eight bytes"))
-        };
-        paths.into_iter().max_by_key(|path| first(path)).expect("some")
+        let paths = segments(dir).into_iter();
+        paths.max_by_key(|path| first_frame(path)).expect("some")
     };
     let (mut last, before) = (1 + rounds, newest(dir.path()));
     let mut watermark = Vec::new();
@@ -297,10 +302,6 @@ fn quiet_groups_do_not_pin_the_journal() {
 fn quiet_groups(in_memory: usize) {
     let dir = tempfile::tempdir().expect("temp dir");
     let journal = open_keeping(dir.path(), in_memory);
-    let vote = |group, vote: &'static [u8]| Record::Vote {
-        group,
-        vote: Bytes::from_static(vote),
-    };
     append(&journal, vec![vote(9, b"quiet"), entries(9, 1, 200, 50_000)]);
     append(&journal, vec![vote(8, b"silent")]);
     append(
@@ -371,10 +372,7 @@ fn random_records(rng: &mut StdRng, journal: &Journal, group: u32) -> Vec<Record
     });
     let size = *[20, 3000, 90_000].choose(rng).expect("three");
     match rng.random_range(0..12) {
-        0 => vec![Record::Vote {
-            group,
-            vote: Bytes::from(vec![rng.random(); 8]),
-        }],
+        0 => vec![vote(group, &[rng.random(); 8])],
         1 => vec![Record::Truncate {
             group,
             from: rng.random_range(first..=end),

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 
-use super::journal_tests::{append, change, contents, entries, in_memory, open_keeping, purge, segments};
+use super::journal_tests::{
+    append, change, contents, entries, in_memory, open_keeping, purge, segments, vote,
+};
 use super::{Journal, Record};
 
 const SIZE: usize = 10_000;
@@ -27,13 +29,7 @@ fn until(journal: &Journal, what: impl Fn() -> bool) {
         if what() {
             return;
         }
-        append(
-            journal,
-            vec![Record::Vote {
-                group: 77,
-                vote: Bytes::from_static(b"v"),
-            }],
-        );
+        append(journal, vec![vote(77, b"v")]);
     }
     panic!("entries stay in memory");
 }

@@ -321,10 +321,15 @@ mod tests {
         Arc::new(Directory::open(dir.path()).expect("opens"))
     }
 
-    #[test]
-    fn a_snapshot_reads_back_whole_and_damage_is_refused() {
+    fn empty() -> (tempfile::TempDir, Snapshots) {
         let dir = tempfile::tempdir().expect("temp dir");
         let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        (dir, snapshots)
+    }
+
+    #[test]
+    fn a_snapshot_reads_back_whole_and_damage_is_refused() {
+        let (_dir, snapshots) = empty();
         let data: Vec<u8> = (0..100_000u32).map(|i| (i % 251) as u8).collect();
         let mut writer = snapshots.create("a").expect("creates");
         data.chunks(777).for_each(|c| writer.write(c).expect("writes"));
@@ -353,8 +358,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_fits_into_the_space_that_is_reserved_for_it() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        let (dir, snapshots) = empty();
         let mut writer = snapshots.create("a").expect("creates");
         writer.write(&vec![7; 20 << 20]).expect("writes");
         let bytes = writer.finish().expect("finishes");
@@ -368,15 +372,9 @@ mod tests {
 
     #[test]
     fn opening_deletes_unfinished_and_old_snapshots() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
-        for name in ["kept", "old"] {
-            snapshots
-                .create(name)
-                .expect("creates")
-                .finish()
-                .expect("finishes");
-        }
+        let (dir, snapshots) = empty();
+        write(&snapshots, "kept");
+        write(&snapshots, "old");
         drop(snapshots.create("torn").expect("creates"));
         assert!(snapshots.claim("torn").read().is_err());
         let snapshots = Snapshots::open(disk(&dir), &["kept".into()]).expect("opens");
@@ -408,8 +406,7 @@ mod tests {
 
     #[test]
     fn a_snapshot_is_kept_until_its_last_reader_is_done() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        let (dir, snapshots) = empty();
         write(&snapshots, "a");
         let there = || dir.path().join("snapshots/a").is_dir();
         let claim = snapshots.claim("a");
@@ -426,8 +423,7 @@ mod tests {
 
     #[test]
     fn a_failed_deletion_is_retried() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        let (dir, snapshots) = empty();
         // A file in place of the directory makes the deletion fail.
         let path = dir.path().join("snapshots/a");
         std::fs::write(&path, "").expect("writes");
@@ -443,8 +439,7 @@ mod tests {
 
     #[test]
     fn an_unfinished_snapshot_is_deleted() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        let snapshots = Snapshots::open(disk(&dir), &[]).expect("opens");
+        let (dir, snapshots) = empty();
         let mut writer = snapshots.create("a").expect("creates");
         writer.write(&vec![7; 100_000]).expect("writes");
         drop(writer);

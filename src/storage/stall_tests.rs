@@ -1,25 +1,17 @@
 //! Tests of a journal whose disk doesn't answer.
 
 use std::path::Path;
-use std::sync::mpsc::sync_channel;
 use std::time::Duration;
 
 use super::backlog::STALL;
-use super::journal_tests::entries;
-use super::{Flusher, Journal, Synced, open_store};
+use super::journal_tests::{entries, open, open_with_flusher};
+use super::{Flusher, Journal, open_store};
 use quorate_base::bounds::{JOURNAL_QUEUE_MAX, JOURNAL_STALLED_BYTES_MAX};
 
 /// A journal whose first entry is written, and waits for its sync.
 fn stalled(dir: &Path) -> (Journal, Flusher) {
-    let (sender, flusher) = sync_channel(1);
-    let keep = move |flusher| {
-        assert!(sender.send(flusher).is_ok());
-        Ok(None)
-    };
-    let store = open_store(dir).expect("the store opens");
-    let journal = Journal::open_with(store, &keep, Box::new(Synced::tell)).expect("the journal opens");
+    let (journal, mut flusher) = open_with_flusher(open_store(dir).expect("the store opens"));
     journal.append(vec![entries(1, 1, 1, 10)], None).expect("taken");
-    let mut flusher: Flusher = flusher.recv().expect("it was handed over");
     assert!(flusher.write_waiting());
     (journal, flusher)
 }
@@ -60,13 +52,12 @@ fn a_full_backlog_blocks_no_caller() {
 #[test]
 fn an_idle_journal_probes_its_disk() {
     let dir = tempfile::tempdir().expect("temp dir");
-    let open = || Journal::open(open_store(dir.path()).expect("the store opens")).expect("the journal opens");
-    let journal = open();
+    let journal = open(dir.path());
     assert!((0..6000).any(|_| {
         std::thread::sleep(Duration::from_millis(10));
         !journal.figures().watched_sync.take().is_zero()
     }));
     assert_eq!(journal.figures().longest_sync.take(), Duration::ZERO);
     drop(journal);
-    assert!(open().groups().is_empty());
+    assert!(open(dir.path()).groups().is_empty());
 }

@@ -77,15 +77,21 @@ impl World {
         }
     }
 
+    fn is_away(&self, node: NodeId) -> bool {
+        self.seen.away.contains_key(&node)
+    }
+
+    fn has_majority(&self, voters: &[NodeId]) -> bool {
+        voters.iter().filter(|&&node| self.is_away(node)).count() * 2 < voters.len()
+    }
+
     fn check(&self, change: &MapChange) {
         let (map, seen) = (&self.map, &self.seen);
-        let is_away = |node: &NodeId| seen.away.contains_key(node);
         match change {
             MapChange::Begin(group, step) => {
                 let voters = &map.groups[group];
-                let away = voters.iter().filter(|node| is_away(node)).count();
                 assert!(
-                    away * 2 < voters.len(),
+                    self.has_majority(voters),
                     "{change:?} without a majority of {voters:?}"
                 );
                 assert!(step.from.is_none_or(|from| voters.contains(&from)), "{change:?}");
@@ -97,7 +103,7 @@ impl World {
                     let busy = map.moves.values().filter(|other| other.to == Some(to)).count();
                     assert!(busy < RECEIVES_MAX, "{change:?}: the node receives {busy}");
                     assert!(
-                        !voters.contains(&to) && !is_away(&to) && !seen.full.contains(&to),
+                        !voters.contains(&to) && !self.is_away(to) && !seen.full.contains(&to),
                         "{change:?}"
                     );
                     assert!(!map.nodes[&to].leaves, "{change:?}");
@@ -115,8 +121,7 @@ impl World {
                 let nodes: BTreeSet<&NodeId> = members.iter().collect();
                 assert_eq!(nodes.len(), usize::from(map.wanted_replicas()), "{change:?}");
                 assert!(members.iter().all(|id| !map.nodes[id].leaves), "{change:?}");
-                let away = members.iter().filter(|node| is_away(node)).count();
-                assert!(away * 2 < members.len() && !map.groups.contains_key(group));
+                assert!(self.has_majority(members) && !map.groups.contains_key(group));
             }
             other => panic!("{other:?} is no change of the planner's"),
         }
@@ -127,10 +132,8 @@ impl World {
         let Some(step) = self.map.moves.get(&group).copied() else {
             return false;
         };
-        let is_away = |node: &NodeId| self.seen.away.contains_key(node);
         let voters = &self.map.groups[&group];
-        let away = voters.iter().filter(|node| is_away(node)).count();
-        if away * 2 >= voters.len() || step.to.is_some_and(|to| is_away(&to)) {
+        if !self.has_majority(voters) || step.to.is_some_and(|to| self.is_away(to)) {
             return false;
         }
         let mut voters = voters_after(voters, &step);
@@ -143,11 +146,7 @@ impl World {
 
     /// Gives new groups their leaders, if a majority of their nodes is there.
     fn form(&mut self) {
-        let is_away = |node: &NodeId| self.seen.away.contains_key(node);
-        let can_form = |group: &GroupId| {
-            let voters = &self.map.groups[group];
-            voters.iter().filter(|node| is_away(node)).count() * 2 < voters.len()
-        };
+        let can_form = |group: &GroupId| self.has_majority(&self.map.groups[group]);
         let formed: Vec<GroupId> = self.map.fresh.iter().copied().filter(can_form).collect();
         for group in formed {
             self.change(MapChange::Formed(group));
