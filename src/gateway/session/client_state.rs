@@ -38,11 +38,18 @@ pub(crate) const NO_DATABASE: &str = "ERR this connection has no database, since
 const STRANGER: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO AUTH <user> <pass> option can \
                         be used to authenticate the client and select the RESP protocol version at the same time";
 
-/// A copy of a name, because a slice would keep the whole request buffer alive. The error is the length of a name that is
-/// too long.
-fn kept(text: &Bytes) -> Result<Bytes, usize> {
-    if text.len() > CLIENT_NAME_BYTES_MAX {
-        return Err(text.len());
+/// A copy of a name, because a slice would keep the whole request buffer alive. `what` begins the error for one that is
+/// not allowed.
+fn kept(what: &str, text: &Bytes) -> Result<Bytes, Reply> {
+    if text.iter().any(|b| !(b'!'..=b'~').contains(b)) {
+        let why = format!("ERR {what} cannot contain spaces, newlines or special characters.");
+        return Err(Reply::err(why));
+    }
+    let bytes = text.len();
+    if bytes > CLIENT_NAME_BYTES_MAX {
+        return Err(Reply::err(format!(
+            "ERR {what} may have {CLIENT_NAME_BYTES_MAX} bytes at the most, this one has {bytes}"
+        )));
     }
     Ok(Bytes::copy_from_slice(text))
 }
@@ -88,16 +95,7 @@ impl ClientState {
     }
 
     fn set_name(&mut self, name: &Bytes) -> Result<(), Reply> {
-        if name.iter().any(|b| !(b'!'..=b'~').contains(b)) {
-            return Err(Reply::err(
-                "ERR Client names cannot contain spaces, newlines or special characters.",
-            ));
-        }
-        self.name = kept(name).map_err(|bytes| {
-            Reply::err(format!(
-                "ERR Client names may have {CLIENT_NAME_BYTES_MAX} bytes at the most, this one has {bytes}"
-            ))
-        })?;
+        self.name = kept("Client names", name)?;
         Ok(())
     }
 
@@ -116,25 +114,14 @@ impl ClientState {
     }
 
     fn set_info(&mut self, attribute: &Bytes, value: &Bytes) -> Reply {
-        let slot = match attribute.to_ascii_lowercase().as_slice() {
-            b"lib-name" => &mut self.library.0,
-            b"lib-ver" => &mut self.library.1,
+        let (what, slot) = match attribute.to_ascii_lowercase().as_slice() {
+            b"lib-name" => ("lib-name", &mut self.library.0),
+            b"lib-ver" => ("lib-ver", &mut self.library.1),
             _ => return Reply::err(format!("ERR Unrecognized option '{}'", text(attribute))),
         };
-        if value.iter().any(|b| !(b'!'..=b'~').contains(b)) {
-            let attribute = text(&attribute.to_ascii_lowercase());
-            return Reply::err(format!(
-                "ERR {attribute} cannot contain spaces, newlines or special characters."
-            ));
-        }
-        match kept(value) {
+        match kept(what, value) {
             Ok(value) => *slot = value,
-            Err(bytes) => {
-                let attribute = text(&attribute.to_ascii_lowercase());
-                return Reply::err(format!(
-                    "ERR {attribute} may have {CLIENT_NAME_BYTES_MAX} bytes at the most, this one has {bytes}"
-                ));
-            }
+            Err(reply) => return reply,
         }
         Reply::ok()
     }
@@ -143,7 +130,7 @@ impl ClientState {
     pub(crate) fn hello(
         &mut self,
         args: &[Bytes],
-        log_in: impl Fn(&Bytes, &Bytes) -> Result<Login, Reply>,
+        log_in: impl Fn(&[u8], &Bytes) -> Result<Login, Reply>,
     ) -> Reply {
         let mut protocol = self.protocol;
         if let Some(version) = args.first() {
@@ -154,27 +141,19 @@ impl ClientState {
                 None => return Reply::err("ERR Protocol version is not an integer or out of range"),
             };
         }
-        let mut rest = args.iter().skip(1);
-        while let Some(option) = rest.next() {
-            let word = option.to_ascii_uppercase();
-            match (word.as_slice(), rest.len()) {
-                (b"AUTH", 2..) => {
-                    let (Some(user), Some(password)) = (rest.next(), rest.next()) else {
-                        break;
-                    };
-                    match log_in(user, password) {
-                        Ok(login) => self.login = login,
-                        Err(reply) => return reply,
-                    }
+        let mut options = args.get(1..).unwrap_or_default();
+        while let [option, rest @ ..] = options {
+            let (done, rest) = match (option.to_ascii_uppercase().as_slice(), rest) {
+                (b"AUTH", [user, password, rest @ ..]) => {
+                    (log_in(user, password).map(|login| self.login = login), rest)
                 }
-                (b"SETNAME", 1..) => {
-                    let Some(name) = rest.next() else { break };
-                    if let Err(reply) = self.set_name(name) {
-                        return reply;
-                    }
-                }
+                (b"SETNAME", [name, rest @ ..]) => (self.set_name(name), rest),
                 _ => return Reply::err(format!("ERR Syntax error in HELLO option '{}'", text(option))),
+            };
+            if let Err(reply) = done {
+                return reply;
             }
+            options = rest;
         }
         if self.login.is_stranger {
             return Reply::err(STRANGER);

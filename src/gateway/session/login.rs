@@ -26,24 +26,18 @@ const STRANGERS_BYTES_MAX: usize = 16 << 10;
 
 const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
 
-/// Notes a login that has failed.
-fn note_failure(
-    shared: &Shared,
-    accounts: &Accounts,
-    client: &Client,
-    context: Context,
-    command: &'static str,
-    user: &[u8],
-) {
-    let refusal = Refusal {
-        reason: "auth",
-        context,
-        object: Bytes::from_static(command.as_bytes()),
-        user: kept(user),
-    };
-    shared
-        .doors
-        .note_failure(accounts, refusal, client.address(), client.describe());
+/// The user and the password of `AUTH [user] password`.
+fn credentials<'a>(accounts: &Accounts, args: &'a [Bytes]) -> Result<(&'a [u8], &'a Bytes), Reply> {
+    let default = DEFAULT.as_bytes();
+    match args {
+        [_] if accounts.get(default).is_some_and(|account| account.user.nopass) => Err(Reply::err(
+            "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+             configuration is correct?",
+        )),
+        [password] => Ok((default, password)),
+        [user, password] => Ok((user, password)),
+        _ => Err(Reply::syntax()),
+    }
 }
 
 impl Session {
@@ -69,61 +63,30 @@ impl Session {
         if is_auth || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"auth")) {
             self.shared.doors.attempts.pass(self.client.address()).await;
         }
-        if is_auth {
-            self.auth(args)
+        let (doors, client, known) = (&self.shared.doors, &self.client, self.node.users());
+        let (accounts, context) = (doors.accounts(known), self.context());
+        let check = |user: &[u8], password: &Bytes| {
+            if let Some(login) = client.login(&accounts, user, password) {
+                return Ok(login.confirmed_by(known));
+            }
+            let refusal = Refusal {
+                reason: "auth",
+                context,
+                object: Bytes::from(if is_auth { "AUTH" } else { "HELLO" }),
+                user: kept(user),
+            };
+            doors.note_failure(&accounts, refusal, client.address(), client.describe());
+            Err(Reply::err(WRONG_PASSWORD))
+        };
+        let reply = if is_auth {
+            match credentials(&accounts, args).and_then(|(user, password)| check(user, password)) {
+                Ok(login) => self.state.login = login,
+                Err(reply) => return reply,
+            }
+            Reply::ok()
         } else {
-            self.hello(args)
-        }
-    }
-
-    /// `AUTH [user] password`.
-    fn auth(&mut self, args: &[Bytes]) -> Reply {
-        let accounts = self.shared.doors.accounts(self.node.users());
-        let (user, password): (&[u8], &Bytes) = match args {
-            [_] if accounts
-                .get(DEFAULT.as_bytes())
-                .is_some_and(|default| default.user.nopass) =>
-            {
-                return Reply::err(
-                    "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
-                     configuration is correct?",
-                );
-            }
-            [password] => (DEFAULT.as_bytes(), password),
-            [user, password] => (&user[..], password),
-            _ => return Reply::syntax(),
+            self.state.hello(args, check)
         };
-        let Some(login) = self.client.login(&accounts, user, password) else {
-            note_failure(
-                &self.shared,
-                &accounts,
-                &self.client,
-                self.context(),
-                "AUTH",
-                user,
-            );
-            return Reply::err(WRONG_PASSWORD);
-        };
-        self.state.login = login.confirmed_by(self.node.users());
-        self.show_state();
-        Reply::ok()
-    }
-
-    /// `HELLO [version [AUTH user password] [SETNAME name]]`.
-    fn hello(&mut self, args: &[Bytes]) -> Reply {
-        let accounts = self.shared.doors.accounts(self.node.users());
-        let (shared, client, context) = (&self.shared, &self.client, self.context());
-        let known = self.node.users();
-        let log_in = |user: &Bytes, password: &Bytes| {
-            let login = client
-                .login(&accounts, user, password)
-                .map(|login| login.confirmed_by(known));
-            if login.is_none() {
-                note_failure(shared, &accounts, client, context, "HELLO", user);
-            }
-            login.ok_or_else(|| Reply::err(WRONG_PASSWORD))
-        };
-        let reply = self.state.hello(args, log_in);
         self.show_state();
         reply
     }

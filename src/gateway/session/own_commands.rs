@@ -212,23 +212,5 @@ pub(super) async fn txn(session: &mut Session, call: Call<'_>) -> Reply {
 }
 
 pub(super) async fn quorate(session: &mut Session, call: Call<'_>) -> Reply {
-    let Session {
-        node,
-        context,
-        shared,
-        state,
-        order,
-        transaction,
-        ..
-    } = session;
-    super::quorate::quorate(
-        node,
-        context,
-        shared,
-        &mut state.login,
-        order,
-        transaction,
-        call.args,
-    )
-    .await
+    super::quorate::quorate(session, call.args).await
 }

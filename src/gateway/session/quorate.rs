@@ -7,25 +7,18 @@
 use bytes::Bytes;
 
 use super::numbered::users_number;
-use super::transaction::Transaction;
-use crate::access::accounts::Login;
+use super::requests::Session;
 use crate::burst::Order;
 use crate::commands::activity::Viewer;
 use crate::commands::{backup, config, halted, hot_keys, nodes, shards, slow, status, upgrade};
 use crate::shared::Shared;
 use quorate_base::Reply;
-use quorate_cluster::{Context, Node};
+use quorate_cluster::Node;
 use quorate_raft::halting::Ruling;
 
-pub(super) async fn quorate(
-    node: &Node,
-    context: &Context,
-    shared: &Shared,
-    login: &mut Login,
-    order: &mut Order,
-    transaction: &mut Transaction,
-    args: &[Bytes],
-) -> Reply {
+pub(super) async fn quorate(session: &mut Session, args: &[Bytes]) -> Reply {
+    let (node, context, shared) = (&session.node, &session.context, &*session.shared);
+    let login = &mut session.state.login;
     let viewer = |login| Viewer { node, shared, login };
     match args {
         [sub] if sub.eq_ignore_ascii_case(b"status") => status_as_json(node, shared),
@@ -68,11 +61,11 @@ pub(super) async fn quorate(
         [sub, group, index] if sub.eq_ignore_ascii_case(b"retry") => {
             Box::pin(halted::decide(node, Ruling::Run, group, index)).await
         }
-        [sub, word] if sub.eq_ignore_ascii_case(b"pipeline") => set_order(order, word),
+        [sub, word] if sub.eq_ignore_ascii_case(b"pipeline") => set_order(&mut session.order, word),
         [sub, number @ ..] if number.len() == 3 && sub.eq_ignore_ascii_case(b"once") => {
             match users_number(node, login, "ONCE", number).await {
                 Ok(number) => {
-                    transaction.set_number(Some(number));
+                    session.transaction.set_number(Some(number));
                     Reply::ok()
                 }
                 Err(reply) => reply,

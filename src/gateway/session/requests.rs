@@ -355,17 +355,15 @@ impl Session {
                 self.transaction.spoil();
                 Reply::err("ERR Command not allowed inside a transaction")
             }
-            (None, Some(own)) if self.transaction.is_open() && own.in_multi == InMulti::Queued => {
-                match self.transaction.multi_mut() {
-                    Some(multi) => {
-                        if own.name == SELECT {
-                            multi.selects(&args[0], self.state.databases(self.node.databases()));
-                        }
-                        let queued = multi.push(own.name, Queued::Own(request.to_vec()), request);
-                        queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
-                    }
-                    None => Reply::ok(),
+            (None, Some(own))
+                if own.in_multi == InMulti::Queued
+                    && let Some(multi) = self.transaction.multi_mut() =>
+            {
+                if own.name == SELECT {
+                    multi.selects(&args[0], self.state.databases(self.node.databases()));
                 }
+                let queued = multi.push(own.name, Queued::Own(request.to_vec()), request);
+                queued.map_or_else(|reply| reply, |()| Reply::Simple("QUEUED".into()))
             }
             (None, Some(own)) => {
                 let (name, is_queued) = (own.name, false);

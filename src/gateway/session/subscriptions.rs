@@ -118,12 +118,12 @@ impl Subscriptions {
     pub(super) fn listen(
         &mut self,
         node: &Node,
-        name: &str,
+        command: &'static str,
         args: &[Bytes],
         replies: &mut Replies,
         protocol: Protocol,
     ) -> Reply {
-        let (kind, subscribes) = match name {
+        let (kind, subscribes) = match command {
             "subscribe" => (Kind::Channel, true),
             "psubscribe" => (Kind::Pattern, true),
             "ssubscribe" => (Kind::ShardChannel, true),
@@ -131,19 +131,11 @@ impl Subscriptions {
             "punsubscribe" => (Kind::Pattern, false),
             _ => (Kind::ShardChannel, false),
         };
-        let word = match (kind, subscribes) {
-            (Kind::Channel, true) => "subscribe",
-            (Kind::Pattern, true) => "psubscribe",
-            (Kind::ShardChannel, true) => "ssubscribe",
-            (Kind::Channel, false) => "unsubscribe",
-            (Kind::Pattern, false) => "punsubscribe",
-            (Kind::ShardChannel, false) => "sunsubscribe",
-        };
         let id = self.id;
         let listener = self.listener.get_or_insert_with(|| node.pubsub().listen(id));
         let (mut confirmations, mut full) = (Vec::new(), None);
         let mut confirm = |listener: &Listener, name: Reply| {
-            confirmations.push(push(word, [name, Reply::count(listener.count(counted(kind)))]));
+            confirmations.push(push(command, [name, Reply::count(listener.count(counted(kind)))]));
         };
         if subscribes {
             for name in args {
