@@ -29,24 +29,20 @@ use quorate_raft::{Group, Groups};
 /// A client that doesn't react to its call within this time is removed, so that it doesn't hold up the others.
 const CALLED_MAX: Duration = Duration::from_secs(10);
 
+type Queues = WaitQueues<oneshot::Sender<()>>;
+
 /// Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct BlockedClients {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
     clock: Clock,
-    queues: Mutex<BTreeMap<GroupId, WaitQueues<oneshot::Sender<()>>>>,
+    queues: Arc<Mutex<BTreeMap<GroupId, Queues>>>,
 }
 
 impl BlockedClients {
     #[must_use]
     pub(crate) fn new(clock: Clock) -> BlockedClients {
-        let queues = Mutex::default();
-        BlockedClients {
-            inner: Arc::new(Inner { clock, queues }),
-        }
+        let queues = Arc::default();
+        BlockedClients { clock, queues }
     }
 
     /// Calls clients when the keys that they wait for are written, as long as the group runs.
@@ -59,9 +55,9 @@ impl BlockedClients {
     }
 
     fn serve(&self, group: &Group, keys: &BTreeSet<Bytes>) {
-        let mut all = self.inner.queues.lock();
+        let mut all = self.queues.lock();
         if let Some(queues) = all.get_mut(&group.id()) {
-            serve(queues, group, keys, (self.inner.clock)());
+            serve(queues, group, keys, (self.clock)());
         }
     }
 
@@ -83,9 +79,9 @@ impl BlockedClients {
         let now = Instant::now();
         let since = now.checked_sub(waited).unwrap_or(now);
         {
-            let mut all = self.inner.queues.lock();
+            let mut all = self.queues.lock();
             let queues = all.entry(group.id()).or_default();
-            let time = (self.inner.clock)();
+            let time = (self.clock)();
             let ready = group.peek(|machine| {
                 let shard = machine.as_shard().filter(|_| anew)?;
                 keys.iter()
@@ -115,16 +111,16 @@ impl BlockedClients {
     /// Number of clients, of all nodes, that wait here and have not been called.
     #[must_use]
     pub(crate) fn len(&self) -> usize {
-        let all = self.inner.queues.lock();
+        let all = self.queues.lock();
         let waits = |queues: &WaitQueues<_>| queues.waiters().filter(|(_, called)| called.is_none()).count();
         all.values().map(waits).sum()
     }
 
     /// Removes a client from the queues, whether it got something or not.
     pub(crate) fn leave(&self, group: &Group, id: WaiterId) {
-        let mut all = self.inner.queues.lock();
+        let mut all = self.queues.lock();
         if let Some(queues) = all.get_mut(&group.id()) {
-            send_away(queues, group, [id], (self.inner.clock)());
+            send_away(queues, group, [id], (self.clock)());
         }
     }
 
@@ -132,8 +128,8 @@ impl BlockedClients {
     /// haven't reacted to a call in time. `here` tells whether a node is linked. Also calls clients for which time alone has made something
     /// available.
     pub(crate) fn tidy(&self, groups: &Groups, here: impl Fn(NodeId) -> bool) {
-        let now = (self.inner.clock)();
-        let mut all = self.inner.queues.lock();
+        let now = (self.clock)();
+        let mut all = self.queues.lock();
         all.retain(|&id, queues| {
             let Some(group) = groups.get(id) else { return false };
             let leads = group.is_leader();
@@ -151,7 +147,7 @@ impl BlockedClients {
     }
 }
 
-fn serve(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, keys: &BTreeSet<Bytes>, now: Millis) {
+fn serve(queues: &mut Queues, group: &Group, keys: &BTreeSet<Bytes>, now: Millis) {
     for key in keys {
         let (called, clients) = (Instant::now(), queues.clients(key));
         if clients.is_empty() {
@@ -174,7 +170,7 @@ fn serve(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, keys: &BTr
 }
 
 /// Calls the clients that wait for a lock which they hold, because the transaction that was to release it has been aborted.
-fn call_owners(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, now: Millis) {
+fn call_owners(queues: &mut Queues, group: &Group, now: Millis) {
     let owners = group.peek(|machine| {
         let shard = machine.as_shard()?;
         Some(queues.waiting_for(|key, need| shard.is_held_for(key, need, now)))
@@ -185,12 +181,7 @@ fn call_owners(queues: &mut WaitQueues<oneshot::Sender<()>>, group: &Group, now:
     }
 }
 
-fn send_away(
-    queues: &mut WaitQueues<oneshot::Sender<()>>,
-    group: &Group,
-    ids: impl IntoIterator<Item = WaiterId>,
-    now: Millis,
-) {
+fn send_away(queues: &mut Queues, group: &Group, ids: impl IntoIterator<Item = WaiterId>, now: Millis) {
     for id in ids {
         let changed = queues.leave(id);
         serve(queues, group, &changed, now);

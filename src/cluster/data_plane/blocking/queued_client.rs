@@ -43,6 +43,7 @@ pub struct QueuedClient {
     maps: watch::Receiver<Arc<ClusterMap>>,
 }
 
+#[derive(Clone)]
 struct At {
     keys: Arc<Vec<(Bytes, Need)>>,
     /// The node that was asked last.
@@ -92,8 +93,7 @@ impl QueuedClient {
                 id: self.id,
                 since: self.since,
                 group,
-                keys: Arc::clone(&at.keys),
-                node: Arc::clone(&at.node),
+                at: at.clone(),
                 anew,
             };
             self.asked.push(Box::pin(waiting.run()));
@@ -188,8 +188,7 @@ struct ShardWait {
     id: WaiterId,
     since: Instant,
     group: GroupId,
-    keys: Arc<Vec<(Bytes, Need)>>,
-    node: Arc<Mutex<NodeId>>,
+    at: At,
     /// True until a leader has probably put the client into its queue.
     anew: bool,
 }
@@ -198,7 +197,7 @@ impl ShardWait {
     async fn run(mut self) -> GroupId {
         let mut search = Search::default();
         loop {
-            let node = *self.node.lock();
+            let node = *self.at.node.lock();
             let next = match self.wait_at(node).await {
                 Some(Ok(PeerReply::Turn)) => return self.group,
                 // Another node seems to lead.
@@ -211,7 +210,7 @@ impl ShardWait {
                     self.router.next(self.group, node, &mut search)
                 }
             };
-            *self.node.lock() = next;
+            *self.at.node.lock() = next;
         }
     }
 
@@ -219,7 +218,7 @@ impl ShardWait {
     async fn wait_at(&mut self, node: NodeId) -> Option<Result<PeerReply, (Failure, bool)>> {
         let request = PeerRequest::Wait {
             waiter: self.id,
-            keys: self.keys.to_vec(),
+            keys: self.at.keys.to_vec(),
             waited_us: u64::try_from(self.since.elapsed().as_micros()).unwrap_or(u64::MAX),
             anew: self.anew,
         };

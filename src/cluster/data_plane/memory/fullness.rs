@@ -13,8 +13,7 @@ use tokio::time::{Instant, timeout};
 
 use super::guard::Guard;
 use crate::rpc::messages::PeerRequest;
-use crate::rpc::payloads::Fullness;
-use crate::rpc::payloads::MemoryRequest;
+use crate::rpc::payloads::{Fullness, MemoryRequest};
 use crate::rpc::router::Router;
 use crate::settings::Settings;
 use quorate_base::NodeId;

@@ -190,10 +190,7 @@ impl Guard {
             return LOOK_EVERY;
         };
         let mut seen = inner.seen.lock();
-        let (nodes, evicts) = (
-            GUARDS.load(Ordering::Relaxed),
-            inner.evicts.load(Ordering::Relaxed),
-        );
+        let (nodes, evicts) = (nodes_here(), self.can_evict());
         let bound = seen.judge(room, (inner.used.get(), inner.used.copies()), nodes, evicts);
         let is_full = seen.full.is_some();
         // In messages between nodes, 0 means that there is no limit.

@@ -126,9 +126,8 @@ impl Table {
     /// the old table, to be freed in the background.
     pub(crate) fn off(&mut self, id: u64) -> Option<Table> {
         self.clients.remove(&id)?;
-        if self.broadcast.contains(&id) {
+        if self.broadcast.remove(&id) {
             // Other clients may have the same prefixes: sending them again does no harm.
-            self.broadcast.remove(&id);
             self.version += 1;
         }
         if !self.clients.is_empty() {
@@ -400,13 +399,13 @@ fn first<'a>(
 mod tests {
     use super::*;
 
-    const GROUP: GroupId = GroupId::Shard(0);
+    pub(super) const GROUP: GroupId = GroupId::Shard(0);
 
     fn request(seq: u64) -> RequestId {
         RequestId { session: 1, seq }
     }
 
-    fn key(name: &str) -> Bytes {
+    pub(super) fn key(name: &str) -> Bytes {
         Bytes::copy_from_slice(name.as_bytes())
     }
 
@@ -432,7 +431,7 @@ mod tests {
         number.is_some()
     }
 
-    fn written(table: &mut Table, name: &str, by: Option<RequestId>) {
+    pub(super) fn written(table: &mut Table, name: &str, by: Option<RequestId>) {
         let keys = BTreeMap::from([(key(name), by)]);
         table.changed(GROUP, Changes { all: false, keys });
     }

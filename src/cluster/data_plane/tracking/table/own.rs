@@ -123,20 +123,14 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use super::super::TrackingOptions;
+    use super::super::tests::{GROUP, key, written};
     use super::*;
     use crate::data_plane::tracking::inbox::Inbox;
-    use quorate_machine::Changes;
 
-    const GROUP: GroupId = GroupId::Shard(0);
     const REQUEST: RequestId = RequestId { session: 1, seq: 1 };
-
-    fn key(name: &str) -> Bytes {
-        Bytes::copy_from_slice(name.as_bytes())
-    }
 
     fn client(table: &mut Table, id: u64, request: TrackingOptions) -> Arc<Inbox> {
         let inbox = Arc::new(Inbox::default());
@@ -145,8 +139,7 @@ mod tests {
     }
 
     fn report(table: &mut Table, name: &str) {
-        let keys = BTreeMap::from([(key(name), Some(REQUEST))]);
-        table.changed(GROUP, Changes { all: false, keys });
+        written(table, name, Some(REQUEST));
     }
 
     #[test]
