@@ -19,11 +19,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::feed::Queues;
 use super::keyspace::Stored;
-use super::members::Claims;
-use super::settings::StoredSettings;
-use super::slots::SlotState;
-use super::users::Users;
-use super::{Libraries, Machine, Rules};
+use super::{Machine, Rules};
 use quorate_base::Millis;
 use quorate_base::bounds::DIGEST_REST_BYTES_MAX;
 use quorate_base::codec::{self, CodecError};
@@ -95,30 +91,28 @@ impl Machine {
                 let (keyspace, head) = shard.parts();
                 Digest {
                     keys: keyspace.digest(),
+                    // The parts are hashed separately, so that a long reply table can't push the libraries out of the hashed bytes.
                     rest: hash_of(head)?
-                        ^ hash_of_libraries(shard.libraries())?
+                        ^ hash_if(shard.libraries().version() > 0, shard.libraries())?
                         ^ hash_of_queues(&keyspace.queues)?
-                        ^ hash_of_slots(shard.slots())?,
+                        ^ hash_if(!shard.slots().is_new(), shard.slots())?,
                 }
             }
             Machine::Coordinator(coordinator) => Digest {
                 keys: 0,
                 rest: hash_of(coordinator)?
                     ^ coordinator.map().map_or(Ok(0), hash_of)?
-                    ^ hash_of_users(coordinator.users())?
-                    ^ hash_of_settings(coordinator.settings())?
-                    ^ hash_of_claims(&coordinator.claims)?,
+                    ^ hash_if(coordinator.users.version() > 0, &*coordinator.users)?
+                    ^ hash_if(coordinator.settings.version() > 0, &*coordinator.settings)?
+                    ^ hash_if(!coordinator.claims.is_empty(), &coordinator.claims)?,
             },
         })
     }
 }
 
-/// Hashed separately, so that a long reply table can't push the libraries out of the hashed bytes. 0 if there never were any.
-fn hash_of_libraries(libraries: &Libraries) -> Result<u64, CodecError> {
-    if libraries.version() == 0 {
-        return Ok(0);
-    }
-    hash_of(libraries)
+/// 0 for a part of the state that is not in use.
+fn hash_if<T: Serialize>(is_used: bool, part: &T) -> Result<u64, CodecError> {
+    if is_used { hash_of(part) } else { Ok(0) }
 }
 
 /// 0 without feeds.
@@ -127,38 +121,6 @@ fn hash_of_queues(queues: &Queues) -> Result<u64, CodecError> {
         return Ok(0);
     }
     hash_of(&queues.summary())
-}
-
-/// 0 if there are none.
-fn hash_of_claims(claims: &Claims) -> Result<u64, CodecError> {
-    if claims.is_empty() {
-        return Ok(0);
-    }
-    hash_of(claims)
-}
-
-/// 0 if none were ever stored.
-fn hash_of_settings(settings: &StoredSettings) -> Result<u64, CodecError> {
-    if settings.version() == 0 {
-        return Ok(0);
-    }
-    hash_of(settings)
-}
-
-/// 0 if no slots have ever moved from or to the shard.
-fn hash_of_slots(slots: &SlotState) -> Result<u64, CodecError> {
-    if slots.is_new() {
-        return Ok(0);
-    }
-    hash_of(slots)
-}
-
-/// 0 if they were never changed.
-fn hash_of_users(users: &Users) -> Result<u64, CodecError> {
-    if users.version() == 0 {
-        return Ok(0);
-    }
-    hash_of(users)
 }
 
 fn hash_of<T: Serialize>(value: &T) -> Result<u64, CodecError> {

@@ -193,10 +193,7 @@ impl Machine {
 
     /// Records the writes that this node wants to hear of. `None` for a coordinator.
     pub fn interest(&mut self) -> Option<&mut WriteWatch> {
-        match self {
-            Machine::Shard(shard) => Some(shard.interest()),
-            Machine::Coordinator(_) => None,
-        }
+        Some(&mut self.as_shard_mut()?.keyspace.interest)
     }
 
     /// For changes of what isn't replicated. `None` for a coordinator.
@@ -210,7 +207,7 @@ impl Machine {
     /// Continues the counters of the state that this one replaces.
     pub fn keep_tally(&mut self, before: &Machine) {
         if let (Machine::Shard(new), Machine::Shard(old)) = (self, before) {
-            new.keep_tally(Arc::clone(old.tally()));
+            new.keyspace.tally = Arc::clone(old.tally());
         }
     }
 

@@ -177,17 +177,8 @@ pub fn scope_of(commands: &[Command], conditions: &[Condition]) -> Scope {
     }
     for condition in conditions {
         match condition {
-            Condition::Key { key, .. }
-            | Condition::Absent { key, .. }
-            | Condition::Held { key, .. }
-            | Condition::Digest { key, .. }
-            | Condition::Entries { key, .. }
-            | Condition::Value { key, .. }
-            | Condition::Pending { key, .. } => {
-                keys.push(key.clone());
-            }
             Condition::Whole { .. } => return Scope::All,
-            Condition::Given(_) | Condition::At(_) => {}
+            other => keys.extend(other.key().cloned()),
         }
     }
     Scope::Keys(keys)

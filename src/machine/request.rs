@@ -482,15 +482,10 @@ impl Request {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::commands;
+    use crate::commands::parsed;
 
     #[test]
     fn only_commands_that_set_strings_leave_nothing_in_the_state() {
-        let parse = |words: &[&'static str]| {
-            let args: Vec<Bytes> = words[1..].iter().map(|&word| word.into()).collect();
-            let spec = commands::find(words[0].as_bytes()).expect("a command");
-            commands::parse(spec, &args).expect("it can be parsed")
-        };
         let run = |commands, conditions: Vec<Condition>| {
             Request::anonymous(Body::Run {
                 commands,
@@ -498,10 +493,9 @@ mod tests {
                 mode: Mode::Each,
             })
         };
-        let set = || parse(&["set", "a", "b", "ex", "5"]);
-        assert!(run(vec![set(), parse(&["setnx", "a", "b"])], Vec::new()).leaves_nothing());
-        let push = parse(&["rpush", "a", "b"]);
-        assert!(!run(vec![set(), push], Vec::new()).leaves_nothing());
+        let set = || parsed("SET a b EX 5");
+        assert!(run(vec![set(), parsed("SETNX a b")], Vec::new()).leaves_nothing());
+        assert!(!run(vec![set(), parsed("RPUSH a b")], Vec::new()).leaves_nothing());
         let whole = Condition::Whole { version: 1 };
         assert!(!run(vec![set()], vec![whole]).leaves_nothing());
         assert!(!Request::anonymous(Body::Sweep).leaves_nothing());

@@ -55,7 +55,6 @@ use self::warming::warm;
 use super::Command;
 use super::functions::Libraries;
 use super::keyspace::Keyspace;
-use super::keyspace::interest::WriteWatch;
 use super::keyspace::tally::Tally;
 use super::locks::{Locks, Scope, scope_of};
 use super::request::{Age, Batch, Body, Condition, No, Prepared, Refusal, Request, Response, Ticket, Vote};
@@ -165,14 +164,6 @@ impl Shard {
     #[must_use]
     pub fn tally(&self) -> &Arc<Tally> {
         &self.keyspace.tally
-    }
-
-    pub(super) fn keep_tally(&mut self, tally: Arc<Tally>) {
-        self.keyspace.tally = tally;
-    }
-
-    pub(super) fn interest(&mut self) -> &mut WriteWatch {
-        &mut self.keyspace.interest
     }
 
     #[must_use]

@@ -42,11 +42,10 @@ pub fn dumped_codes(payload: &[u8]) -> Result<Vec<Bytes>, Reply> {
     let sealed = trailer::open(payload);
     let mut rest = sealed.ok_or_else(|| Reply::err("ERR DUMP payload version or checksum are wrong"))?;
     let (mut codes, mut bytes) = (Vec::new(), 0);
-    while let Some((&kind, after)) = rest.split_first() {
+    while let Some(&kind) = rest.split_off_first() {
         if kind != FUNCTION2 {
             return Err(Reply::err("ERR given type is not a function"));
         }
-        rest = after;
         let room = FUNCTIONS_BYTES_MAX.get().saturating_sub(bytes);
         let code = take_string(&mut rest, room);
         let code = code.ok_or_else(|| Reply::err("ERR Failed loading library blob"))?;
@@ -82,14 +81,8 @@ fn put_length(payload: &mut Vec<u8>, length: usize) {
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8], bytes: usize) -> Option<&'a [u8]> {
-    let (taken, after) = rest.split_at_checked(bytes)?;
-    *rest = after;
-    Some(taken)
-}
-
 fn take_length(rest: &mut &[u8]) -> Option<usize> {
-    let first = *take(rest, 1)?.first()?;
+    let first = *rest.split_off_first()?;
     let more = match first {
         0x80 => 4,
         0x81 => 8,
@@ -102,7 +95,7 @@ fn take_length(rest: &mut &[u8]) -> Option<usize> {
     } else {
         0
     };
-    let bytes = take(rest, more)?;
+    let bytes = rest.split_off(..more)?;
     Some(
         bytes
             .iter()
@@ -112,14 +105,14 @@ fn take_length(rest: &mut &[u8]) -> Option<usize> {
 
 fn take_string(rest: &mut &[u8], most: usize) -> Option<Bytes> {
     if rest.first() == Some(&COMPRESSED) {
-        take(rest, 1)?;
+        rest.split_off_first()?;
         let (compressed, length) = (take_length(rest)?, take_length(rest)?);
-        let compressed = take(rest, compressed)?;
+        let compressed = rest.split_off(..compressed)?;
         let mut text = vec![0; Some(length).filter(|&length| length <= most)?];
         return crate::rdb::lzf::decompress(compressed, &mut text).map(|()| text.into());
     }
     let length = take_length(rest)?;
-    let text = take(rest, length).filter(|text| text.len() <= most)?;
+    let text = rest.split_off(..length).filter(|text| text.len() <= most)?;
     Some(Bytes::copy_from_slice(text))
 }
 

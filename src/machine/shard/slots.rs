@@ -63,16 +63,9 @@ impl SlotState {
         });
         commanded
             || conditions.iter().any(|condition| match condition {
-                Condition::Key { key, .. }
-                | Condition::Absent { key, .. }
-                | Condition::Held { key, .. }
-                | Condition::Digest { key, .. }
-                | Condition::Entries { key, .. }
-                | Condition::Value { key, .. }
-                | Condition::Pending { key, .. } => refuses(key),
                 Condition::Whole { .. } => refuses_whole,
                 Condition::Given(_) => is_outdated,
-                Condition::At(_) => false,
+                other => other.key().is_some_and(refuses),
             })
     }
 

@@ -63,6 +63,14 @@ struct Generator {
 }
 
 impl Generator {
+    fn new(seed: u64) -> Generator {
+        Generator {
+            seed,
+            drawn: 0,
+            last_id: 0,
+        }
+    }
+
     fn below(&mut self, end: u64) -> u64 {
         self.drawn += 1;
         xxh3_64_with_seed(&self.drawn.to_le_bytes(), self.seed) % end
@@ -135,14 +143,7 @@ impl Generator {
 
 fn follow(templates: &[&str], seeds: u64) {
     for seed in 0..seeds {
-        let (mut generator, mut pair) = (
-            Generator {
-                seed,
-                drawn: 0,
-                last_id: 0,
-            },
-            Pair::default(),
-        );
+        let (mut generator, mut pair) = (Generator::new(seed), Pair::default());
         for _ in 0..80 {
             pair.step(&generator.transaction(templates));
         }
@@ -181,12 +182,7 @@ fn a_copy_follows_changes_of_type() {
 
 #[test]
 fn any_short_list_can_be_turned_into_any_other() {
-    let mut generator = Generator {
-        seed: 0,
-        drawn: 0,
-        last_id: 0,
-    };
-    let mut pair = Pair::default();
+    let (mut generator, mut pair) = (Generator::new(0), Pair::default());
     for _ in 0..5000 {
         let len = 1 + generator.below(12);
         let elements: Vec<_> = (0..len)
