@@ -1,30 +1,18 @@
 //! Ends transactions: answers the client, logs the decision, and informs the participants.
 
 use super::committing::Committing;
-use super::coordinator::{Answer, Coordinator, Effect, Phase};
+use super::coordinator::{Active, Answer, Coordinator, Effect, Phase};
 use super::now::Now;
-use quorate_base::{AttemptId, GroupId, TxnId};
-use quorate_machine::{Decide, Decision, Finish, No, Staged};
+use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_machine::{Decide, Decision, Finish, No};
 
 impl Coordinator {
     pub(super) fn abort_attempt(&self, attempt: AttemptId) -> Vec<Effect> {
         let Some(active) = self.active.get(&attempt.txn) else {
             return Vec::new();
         };
-        let finish = Finish {
-            attempt,
-            commit: false,
-            deadline: active.txn.deadline,
-        };
-        active
-            .txn
-            .parts
-            .iter()
-            .map(|part| Effect::Finish {
-                shard: part.shard,
-                finish,
-            })
-            .collect()
+        let shards = active.txn.parts.iter().map(|part| part.shard);
+        abort_at(shards, attempt, active.txn.deadline)
     }
 
     fn abort_current(&self, txn: TxnId) -> Vec<Effect> {
@@ -41,15 +29,7 @@ impl Coordinator {
             return Vec::new();
         };
         active.phase = Phase::Deciding;
-        let decide = Box::new(Decide {
-            txn: attempt.txn,
-            deadline: active.txn.deadline,
-            decision: Decision::Abort,
-            refused: Some(attempt),
-            acknowledged: false,
-        });
-        let below = active.txn.below;
-        vec![Effect::Decide { decide, below }]
+        vec![log_abort(active, Some(attempt))]
     }
 
     /// Ends a transaction whose current attempt a participant has refused.
@@ -84,16 +64,9 @@ impl Coordinator {
         let Some(active) = self.active.get(&txn) else {
             return Vec::new();
         };
-        let decide = Box::new(Decide {
-            txn,
-            deadline: active.txn.deadline,
-            decision: Decision::Abort,
-            refused: active.refused,
-            acknowledged: false,
-        });
-        let below = active.txn.below;
+        let abort = log_abort(active, active.refused);
         let mut effects = self.leave(txn, answer, now);
-        effects.push(Effect::Decide { decide, below });
+        effects.push(abort);
         effects
     }
 
@@ -144,7 +117,7 @@ impl Coordinator {
                 effects.extend(self.note_record(txn));
                 effects.extend(self.abort_current(txn));
                 if let Some(staged) = resolved {
-                    effects.extend(abort_staged(&staged));
+                    effects.extend(abort_at(staged.participants, staged.attempt, staged.deadline));
                 }
                 effects.extend(self.leave(
                     txn,
@@ -157,15 +130,26 @@ impl Coordinator {
     }
 }
 
-/// Tells every participant of a staged attempt that it is aborted.
-fn abort_staged(staged: &Staged) -> impl Iterator<Item = Effect> {
+/// Tells these participants that an attempt is aborted.
+fn abort_at(shards: impl IntoIterator<Item = GroupId>, attempt: AttemptId, deadline: Millis) -> Vec<Effect> {
     let finish = Finish {
-        attempt: staged.attempt,
+        attempt,
         commit: false,
-        deadline: staged.deadline,
+        deadline,
     };
-    staged
-        .participants
-        .iter()
-        .map(move |&shard| Effect::Finish { shard, finish })
+    let tell = |shard| Effect::Finish { shard, finish };
+    shards.into_iter().map(tell).collect()
+}
+
+/// Asks the log to record that a transaction is aborted.
+fn log_abort(active: &Active, refused: Option<AttemptId>) -> Effect {
+    let decide = Box::new(Decide {
+        txn: active.txn.id,
+        deadline: active.txn.deadline,
+        decision: Decision::Abort,
+        refused,
+        acknowledged: false,
+    });
+    let below = active.txn.below;
+    Effect::Decide { decide, below }
 }

@@ -2,7 +2,7 @@
 
 use super::committing::Committing;
 use super::coordinator::{Active, Coordinator, Phase};
-use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_base::{AttemptId, Millis, TxnId};
 use quorate_machine::{Decision, Listing, Row, Staged, State, Wait};
 
 #[derive(Clone, Copy)]
@@ -38,10 +38,7 @@ impl Coordinator {
         }
         let row = |found| match found {
             CoordinatorTxn::Active(txn, active) => self.active_row(txn, active),
-            CoordinatorTxn::Staged(staged) => match self.committing.get(&staged.attempt.txn) {
-                Some(committing) => self.committing_row(staged, committing),
-                None => self.staged_row(staged),
-            },
+            CoordinatorTxn::Staged(staged) => self.staged_row(staged),
             CoordinatorTxn::Committing(txn, decision) => self.decided_row(txn, decision, true),
             CoordinatorTxn::Decided(txn, decision) => self.decided_row(txn, decision, false),
         };
@@ -102,26 +99,20 @@ impl Coordinator {
 
     fn staged_row(&self, staged: &Staged) -> Row {
         let txn = staged.attempt.txn;
-        let waits = if self.resolving.contains(txn) {
-            self.unsettled(txn)
-        } else {
-            staged.participants.iter().copied().map(Wait::Vote).collect()
+        let (state, waits) = match self.committing.get(&txn) {
+            // Committed, but still staged in the log.
+            Some(committing) => (State::Committing, self.untold(Some(committing))),
+            None if self.resolving.contains(txn) => (State::Staged, self.unsettled(txn)),
+            None => {
+                let votes = staged.participants.iter().copied().map(Wait::Vote);
+                (State::Staged, votes.collect())
+            }
         };
         Row {
             attempt: Some(staged.attempt),
             deadline: Some(staged.deadline),
             participants: staged.participants.clone(),
-            ..Row::new(txn, State::Staged).waiting_for(waits)
-        }
-    }
-
-    /// A committed transaction that is still staged in the log.
-    fn committing_row(&self, staged: &Staged, committing: &Committing) -> Row {
-        Row {
-            attempt: Some(staged.attempt),
-            deadline: Some(staged.deadline),
-            participants: staged.participants.clone(),
-            ..Row::new(staged.attempt.txn, State::Committing).waiting_for(self.untold(Some(committing)))
+            ..Row::new(txn, state).waiting_for(waits)
         }
     }
 
@@ -145,21 +136,15 @@ impl Coordinator {
         else {
             return Row::new(txn, State::Aborted);
         };
-        let all: Vec<GroupId> = participants.iter().map(|(shard, _)| *shard).collect();
-        let waits = if committing {
-            self.untold(self.committing.get(&txn))
+        let (state, waits) = if committing {
+            (State::Committing, self.untold(self.committing.get(&txn)))
         } else {
-            Vec::new()
-        };
-        let state = if committing {
-            State::Committing
-        } else {
-            State::Committed
+            (State::Committed, Vec::new())
         };
         Row {
             attempt: Some(*attempt),
             deadline: Some(*deadline),
-            participants: all,
+            participants: participants.iter().map(|(shard, _)| *shard).collect(),
             ..Row::new(txn, state).waiting_for(waits)
         }
     }
@@ -180,6 +165,7 @@ mod tests {
 
     use super::*;
     use crate::{Effect, Part, Txn};
+    use quorate_base::GroupId;
     use quorate_base::limits::{LISTED_ROWS_MAX, LISTED_WAITS_MAX};
     use quorate_machine::{Batch, Body, Machine, No, Origin, Request, Response, Scope, Stage, Terms, Vote};
 
