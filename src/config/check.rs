@@ -7,8 +7,7 @@ use std::path::Path;
 use super::threads::THREADS_MAX;
 use super::{Config, ConfigError, NodeSection, check_address, url_scheme};
 use quorate_base::database::DATABASES_MAX;
-use quorate_base::limits::COORDINATORS_MAX;
-use quorate_base::limits::{BULK_BYTES_MAX, SHARDS_MAX};
+use quorate_base::limits::{BULK_BYTES_MAX, COORDINATORS_MAX, SHARDS_MAX};
 
 const ARCHIVE_DAYS_MAX: u32 = 3650;
 /// An empty node takes half of this.

@@ -73,7 +73,7 @@ pub use locks::{Scope, scope_of};
 pub use members::Member;
 pub use notices::{ChannelMessage, Notice, Notices, Publication, RankedMessages, in_commit_order};
 pub use overlay::room::Room;
-pub use read::{KeyContent, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy, as_of, soonest};
+pub use read::{KeyContent, Part, PartStart, Read, ReadOutcome, Seen, ShardCopy, as_of, is_remote, soonest};
 pub use request::{
     Age, Batch, Body, Condition, Decide, Decision, Finish, Mode, No, Options, Origin, Prepare, Prepared,
     Refusal, Request, RequestOption, Response, Stage, Staged, Terms, Ticket, Vote,

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-pub use self::content::{KeyContent, as_of, soonest};
+pub use self::content::{KeyContent, as_of, is_remote, soonest};
 pub use self::copy::{Part, PartStart, ShardCopy};
 use super::commands::Delivery;
 use super::feed::Page;
@@ -23,8 +23,7 @@ use super::map::ClusterMap;
 use super::overlay::Overlay;
 use super::request::{Condition, RequestOption, Terms};
 use super::settings::StoredSettings;
-use super::shard::replies;
-use super::shard::{Fate, Shard};
+use super::shard::{Fate, Shard, replies};
 use super::users::Users;
 use super::values::stream;
 use super::{Command, Decision, Libraries, Rules, SessionReport};

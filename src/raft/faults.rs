@@ -1,8 +1,7 @@
 //! Faults in applying entries, only for test builds. They make one replica differ from the others (failpoint `apply-loses-writes`, mutant
 //! `OneReplicaDiffers`), or let an entry kill its replicas (failpoints `apply-panics` and `apply-aborts`).
 
-use quorate_base::fail_point;
-use quorate_base::{GroupId, Mutant, NodeId, mutant};
+use quorate_base::{GroupId, Mutant, NodeId, fail_point, mutant};
 use quorate_machine::{Batch, Body, Command, Fate, Machine, Request, Touches};
 
 /// The mutant spoils one entry of this many.

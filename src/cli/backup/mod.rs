@@ -41,8 +41,7 @@ use quorate::base::protection::IMPORT_MARK;
 use quorate::host::{Urgency, background, random_u64};
 
 use self::directory::Directory;
-use self::manifest::FeedPosition;
-use self::manifest::Manifest;
+use self::manifest::{FeedPosition, Manifest};
 use self::shelf::{Shelf, Unfinished};
 use super::nodes::{NodeOptions, Nodes};
 use super::out::{self, Exit, wrong};

@@ -13,6 +13,7 @@ use crate::control_plane::feeds::keeper::Keeper;
 use crate::control_plane::metadata::settings::ClusterSettings;
 use crate::control_plane::metadata::users::ClusterUsers;
 use crate::control_plane::placement::handover::Leaving;
+use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::executor::Executor;
 use crate::data_plane::executor::batches::attempt::Attempts;
 use crate::data_plane::executor::batches::forward::Forwarder;
@@ -238,20 +239,23 @@ fn computing(wiring: &Wiring<'_>, basics: &Basics) -> Computing {
         settler: Arc::clone(&basics.settler),
         writer: Arc::clone(&basics.writer),
     });
-    let fetcher = Arc::new(Fetcher::new(
-        router.clone(),
-        Arc::clone(&state.contention),
-        Arc::clone(&basics.planner),
-        Arc::clone(&basics.time),
-        Arc::clone(&basics.reader),
-    ));
-    let surroundings = Arc::new(Surroundings::new(
-        router.clone(),
-        state.pubsub.clone(),
-        Arc::clone(&basics.planner),
-        Arc::clone(&basics.time),
-        Arc::clone(&fetcher),
-    ));
+    let fetcher = Arc::new(Fetcher {
+        router: router.clone(),
+        contention: Arc::clone(&state.contention),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        reader: Arc::clone(&basics.reader),
+        recent: Arc::default(),
+        lagging: Contention::default(),
+    });
+    let surroundings = Arc::new(Surroundings {
+        router: router.clone(),
+        pubsub: state.pubsub.clone(),
+        planner: Arc::clone(&basics.planner),
+        time: Arc::clone(&basics.time),
+        fetcher: Arc::clone(&fetcher),
+        server_commands: OnceLock::new(),
+    });
     let runner = Arc::new(Runner {
         settings: state.settings.clone(),
         users: state.users.clone(),

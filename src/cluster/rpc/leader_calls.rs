@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::FutureExt;
-use futures::future::Either;
-use futures::future::join_all;
+use futures::future::{Either, join_all};
 use tokio::time::Instant;
 
 use super::caller::{ABANDONED, Callers, UNWATCHED};

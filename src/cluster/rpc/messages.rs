@@ -9,21 +9,11 @@ use serde::{Deserialize, Serialize};
 
 use super::absences::{Absence, EntryReply, EntryRequest};
 use super::activity::{ActivityReply, ActivityRequest};
-use super::payloads::About;
-use super::payloads::LogEnd;
-use super::payloads::MemoryRequest;
-use super::payloads::OpenTransactions;
-use super::payloads::Pulse;
-use super::payloads::Release;
-use super::payloads::ScriptRequest;
-use super::payloads::ShardLoad;
-use super::payloads::Size;
-use super::payloads::TrafficPoint;
-use super::payloads::WaiterId;
-use super::payloads::{Admission, Applicant, ClientPause};
-use super::payloads::{CopyReply, CopyRequest};
-use super::payloads::{PubSubReply, PubSubRequest};
-use super::payloads::{TrackReply, TrackRequest};
+use super::payloads::{
+    About, Admission, Applicant, ClientPause, CopyReply, CopyRequest, LogEnd, MemoryRequest,
+    OpenTransactions, PubSubReply, PubSubRequest, Pulse, Release, ScriptRequest, ShardLoad, Size, TrackReply,
+    TrackRequest, TrafficPoint, WaiterId,
+};
 use super::remote::{RemoteReply, RemoteRequest};
 use super::visits::{Visit, Visited};
 use crate::settings::Setting;

@@ -12,8 +12,7 @@ use quorate_base::Reply;
 use quorate_base::bounds::FUNCTIONS_BYTES_MAX;
 use quorate_base::limits::FUNCTIONS_RESTORE_MS_MAX;
 use quorate_cluster::{Context, Node};
-use quorate_machine::glob;
-use quorate_machine::{Function, FunctionChange, Library, RestorePolicy, dumped_codes, too_much};
+use quorate_machine::{Function, FunctionChange, Library, RestorePolicy, dumped_codes, glob, too_much};
 
 /// The reply of a subcommand. An `Err` is also sent to the client.
 type Answer = Result<Reply, Reply>;

@@ -13,9 +13,8 @@ use quorate_base::bounds::{SESSION_LOCKS_BYTES_MAX, SESSION_LOCKS_MAX};
 use quorate_base::{Mutant, Reply, RequestId, mutant};
 use quorate_cluster::Node;
 use quorate_host::random_u64;
-use quorate_machine::Command;
-use quorate_machine::Rules;
 use quorate_machine::commands::Spec;
+use quorate_machine::{Command, Rules};
 
 /// A lock that the connection may hold.
 struct Lease {

@@ -13,8 +13,7 @@ use quorate_base::database::key_in;
 use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::{Context, Node, Turn, Watching};
-use quorate_machine::Condition;
-use quorate_machine::commands;
+use quorate_machine::{Condition, commands};
 
 /// The versions of the watched keys.
 #[derive(Default)]

@@ -9,9 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::args::{Args, parse_f64, parse_i64};
 use super::{Command, Done, View, lists, zsets};
-use crate::values::Kind;
-use crate::values::ValueRef;
 use crate::values::stream::{self, Id};
+use crate::values::{Kind, ValueRef};
 use quorate_base::database::name_of;
 use quorate_base::{Millis, Reply};
 

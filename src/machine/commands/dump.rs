@@ -10,9 +10,8 @@ use crate::overlay::Overlay;
 use crate::overlay::room::size_of_copy;
 use crate::rdb::{self, Refused, form};
 use crate::values::{Kind, PACKED_BYTES_MAX, Value, ValueRef};
-use quorate_base::LARGE_DUMP;
 use quorate_base::limits::{DUMPED_BYTES_MAX, DUMPED_ELEMENT_BYTES};
-use quorate_base::{Millis, Reply};
+use quorate_base::{LARGE_DUMP, Millis, Reply};
 
 /// A compressed payload may have an element for so few bytes.
 const PAYLOAD_ITEM_BYTES: usize = 16;

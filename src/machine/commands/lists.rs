@@ -8,9 +8,8 @@ use super::{Command, Done, View, bounded};
 use crate::Rules;
 use crate::keyspace::Keyspace;
 use crate::overlay::Overlay;
-use crate::values::ValueRef;
 pub(crate) use crate::values::list::End;
-use crate::values::{Item, Kind, Value, list};
+use crate::values::{Item, Kind, Value, ValueRef, list};
 use quorate_base::Reply;
 use quorate_base::database::name_of;
 

@@ -4,8 +4,7 @@ use super::args::{Args, parse_i64, subcommand};
 use super::{Done, View};
 use crate::keyspace::object::cost;
 use crate::rdb;
-use crate::values::Kind;
-use crate::values::ValueRef;
+use crate::values::{Kind, ValueRef};
 use quorate_base::Reply;
 use quorate_base::database::split;
 

@@ -226,9 +226,8 @@ impl FileWriter {
 mod tests {
     use super::*;
     use crate::rdb::reader::Reader;
-    use crate::values::Value;
     use crate::values::list::End;
-    use crate::values::{Blob, Kind, list, set};
+    use crate::values::{Blob, Kind, Value, list, set};
 
     fn text(bytes: &[u8]) -> String {
         String::from_utf8_lossy(bytes).into_owned()

@@ -16,8 +16,7 @@ use super::packing::{Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
-use crate::values::ValueRef;
-use crate::values::{Item, Kind, PACKED_BYTES_MAX, Value, hash};
+use crate::values::{Item, Kind, PACKED_BYTES_MAX, Value, ValueRef, hash};
 use quorate_base::Millis;
 
 const VALKEY_HASH: u8 = 22;

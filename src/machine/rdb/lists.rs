@@ -4,9 +4,8 @@ use super::listpack::{self, Builder};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form, ziplist};
-use crate::values::ValueRef;
 use crate::values::list::{self, End};
-use crate::values::{Kind, Value};
+use crate::values::{Kind, Value, ValueRef};
 
 /// The size at which Redis starts a new node, and what it counts for an element besides its bytes.
 const NODE_BYTES_MAX: usize = 8 << 10;

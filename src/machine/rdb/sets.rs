@@ -5,8 +5,7 @@ use super::reader::Reader;
 use super::writer::Writer;
 use super::{Refused, form, intset};
 use crate::commands::parse_i64;
-use crate::values::ValueRef;
-use crate::values::{Kind, Value, set};
+use crate::values::{Kind, Value, ValueRef, set};
 
 /// The most members of an intset in Redis.
 const NUMBERS_MAX: usize = 512;

@@ -5,9 +5,8 @@ use super::packing::{Element, Items, Packing};
 use super::reader::Reader;
 use super::writer::Writer;
 use super::{PACKED_ITEM_BYTES_MAX, Refused, form, ziplist};
-use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Kind, Value};
+use crate::values::{Kind, Value, ValueRef};
 use quorate_base::float;
 
 /// The most members of a sorted set that Redis packs.

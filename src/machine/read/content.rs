@@ -8,6 +8,11 @@ use quorate_base::Millis;
 /// The value and expiry of a key, or `None` if it is absent.
 pub type KeyContent = Option<(Value, Option<Millis>)>;
 
+#[must_use]
+pub fn is_remote(held: &KeyContent) -> bool {
+    matches!(held, Some((Value::Remote(_), _)))
+}
+
 /// When a key or the first field of its hash expires.
 #[must_use]
 pub fn soonest(held: &KeyContent) -> Option<Millis> {

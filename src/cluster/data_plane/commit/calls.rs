@@ -7,9 +7,8 @@ use super::driver::{Driver, Report, send};
 use super::drivers::DriverCall;
 use crate::rpc::messages::{Failure, PeerReply};
 use quorate_base::bounds::TXNS_ACTIVE_MAX;
-use quorate_base::fail_point;
 use quorate_base::limits::RESERVED_MS_MAX;
-use quorate_base::{AttemptId, Millis, TxnId};
+use quorate_base::{AttemptId, Millis, TxnId, fail_point};
 use quorate_machine::{Body, Decide, Decision, Request, Response};
 use quorate_txn::{Answer, Effect, Query, Txn};
 

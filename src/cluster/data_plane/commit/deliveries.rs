@@ -13,8 +13,7 @@ use crate::rpc::caller::Caller;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
-use quorate_base::fail_point;
-use quorate_base::{AttemptId, GroupId, Millis, TxnId};
+use quorate_base::{AttemptId, GroupId, Millis, TxnId, fail_point};
 use quorate_host::{elsewhere, spawn_unless_ending};
 use quorate_machine::{
     Body, ChannelMessage, Decide, Finish, Member, Prepare, Refusal, Request, Response, Stage,

@@ -120,8 +120,7 @@ mod tests {
     use crate::data_plane::executor::batches::forward::visit_of;
     use crate::data_plane::profiles::ScriptProfile;
     use crate::rpc::messages::PeerRequest;
-    use quorate_base::GroupId;
-    use quorate_base::RequestId;
+    use quorate_base::{GroupId, RequestId};
     use quorate_machine::commands;
     use quorate_txn::Number;
 

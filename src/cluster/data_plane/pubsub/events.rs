@@ -11,10 +11,9 @@ use super::PubSub;
 use crate::rpc::payloads::Source;
 use crate::rpc::router::Router;
 use crate::settings::Settings;
-use quorate_base::MISSED_CHANNEL;
 use quorate_base::bounds::{PUSHES_BYTES_MAX, PUSHES_MAX};
 use quorate_base::events::Events;
-use quorate_base::fail_point;
+use quorate_base::{MISSED_CHANNEL, fail_point};
 use quorate_machine::{ChannelMessage, Notice, Publication};
 use quorate_raft::Group;
 

@@ -21,9 +21,8 @@ use super::{StepOutcome, Steps};
 use crate::session::requests::Session;
 use quorate_base::{Mutant, RequestId, mutant};
 use quorate_cluster::{Context, Execution, Node};
-use quorate_machine::Command;
-use quorate_machine::Rules;
 use quorate_machine::commands::{self, Loan, LoanStep, step_loan_id};
+use quorate_machine::{Command, Rules};
 
 fn undecided() -> StepOutcome {
     StepOutcome::Elsewhere("TRYAGAIN a group doesn't say whether it has executed the step".into())

@@ -45,8 +45,7 @@ use super::waiting::Waiter;
 use crate::connections::hang_up::{HangUp, STALLED};
 use quorate_base::{Reply, RequestId};
 use quorate_cluster::{OpenSession, map};
-use quorate_host::Stream;
-use quorate_host::requeue;
+use quorate_host::{Stream, requeue};
 
 /// The most that a client sends in one `STEP` or `PART`.
 pub(super) const PIECE_BYTES: usize = 512 << 10;

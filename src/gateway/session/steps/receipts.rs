@@ -22,9 +22,8 @@ use crate::session::requests::Session;
 use crate::session::waiting::Waited;
 use quorate_base::database::{LEDGERS, key_in, split};
 use quorate_base::{Mutant, Reply, RequestId, mutant};
-use quorate_machine::Command;
-use quorate_machine::Rules;
 use quorate_machine::commands::step_loan_id;
+use quorate_machine::{Command, Rules};
 
 /// An entry of the state covers so many steps, so the state of a busy worker seldom changes.
 const SPAN: u64 = 32;

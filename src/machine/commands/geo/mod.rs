@@ -8,8 +8,7 @@ use bytes::Bytes;
 
 use super::args::{Args, parse_f64};
 use super::{Done, View, zsets};
-use crate::values::ValueRef;
-use crate::values::zset;
+use crate::values::{ValueRef, zset};
 use point::Point;
 use quorate_base::Reply;
 

@@ -30,8 +30,7 @@ pub use store::{Delete, Mode, Store};
 use super::{Done, View, bounded};
 use crate::keyspace::{Blob, Value};
 use crate::overlay::Overlay;
-use crate::values::Flagged;
-use crate::values::ValueRef;
+use crate::values::{Flagged, ValueRef};
 use quorate_base::limits::BULK_BYTES_MAX;
 use quorate_base::{Millis, Reply};
 

@@ -8,8 +8,7 @@ use super::write_events::write;
 use crate::commands::Done;
 use crate::commands::args::{Args, wrong_arity};
 use crate::overlay::Overlay;
-use crate::values::Text;
-use crate::values::ValueRef;
+use crate::values::{Text, ValueRef};
 use quorate_base::Reply;
 
 commands! {

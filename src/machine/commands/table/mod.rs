@@ -16,9 +16,8 @@ use self::spec::{Form, Spec};
 use super::args::{Args, fits, subcommand, wrong_arity};
 use super::call::Call;
 use super::{Command, Touches};
-use quorate_base::LONG_KEY;
 use quorate_base::limits::KEY_BYTES_MAX;
-use quorate_base::{Names, Reply};
+use quorate_base::{LONG_KEY, Names, Reply};
 
 /// Finds a data command by its name, in upper or lower case.
 #[must_use]

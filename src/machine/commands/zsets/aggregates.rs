@@ -11,9 +11,8 @@ use crate::commands::sets::{limit, replace};
 use crate::commands::{Done, View};
 use crate::overlay::Overlay;
 use crate::overlay::room::size_of_new;
-use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Item, Kind};
+use crate::values::{Item, Kind, ValueRef};
 use quorate_base::Reply;
 
 commands! {

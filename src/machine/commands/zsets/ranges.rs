@@ -11,9 +11,8 @@ use crate::commands::args::{Args, parse_f64, parse_i64};
 use crate::commands::sets::replace;
 use crate::commands::{Done, View, bounded};
 use crate::overlay::room::size_of_new;
-use crate::values::ValueRef;
 use crate::values::zset::{self, Score};
-use crate::values::{Item, Kind, Value, list};
+use crate::values::{Item, Kind, Value, ValueRef, list};
 use quorate_base::Reply;
 
 commands! {

@@ -72,11 +72,11 @@ pub(crate) enum Large {
 }
 
 pub(crate) struct Fetcher {
-    router: Router,
-    contention: Arc<Contention>,
-    planner: Arc<Planner>,
-    time: Arc<ClusterTime>,
-    reader: Arc<Reader>,
+    pub router: Router,
+    pub contention: Arc<Contention>,
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub reader: Arc<Reader>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
     /// Keys that were written so lately that the values of followers were too old.
@@ -84,24 +84,6 @@ pub(crate) struct Fetcher {
 }
 
 impl Fetcher {
-    pub(crate) fn new(
-        router: Router,
-        contention: Arc<Contention>,
-        planner: Arc<Planner>,
-        time: Arc<ClusterTime>,
-        reader: Arc<Reader>,
-    ) -> Fetcher {
-        Fetcher {
-            recent: Arc::default(),
-            lagging: Contention::default(),
-            router,
-            contention,
-            planner,
-            time,
-            reader,
-        }
-    }
-
     /// The values of `keys`, which may be older than those of the last acknowledged writes. So they only count if their conditions hold
     /// when the result is committed.
     ///

@@ -25,8 +25,7 @@ use quorate_base::slot::SLOTS;
 use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
 use quorate_host::{BoxFuture, is_simulated};
 use quorate_machine::overlay::Overlay;
-use quorate_machine::values::Value;
-use quorate_machine::{ChannelMessage, Command, Condition, KeyContent, as_of, soonest};
+use quorate_machine::{ChannelMessage, Command, Condition, KeyContent, as_of, is_remote, soonest};
 use quorate_ring::Ring;
 use quorate_script::{Left, Outside};
 
@@ -38,32 +37,13 @@ type AskServer = Box<dyn Fn(Vec<Bytes>) -> BoxFuture<'static, Reply> + Send + Sy
 
 /// What a running script can reach.
 pub(crate) struct Surroundings {
-    router: Router,
-    pubsub: PubSub,
-    planner: Arc<Planner>,
-    time: Arc<ClusterTime>,
-    fetcher: Arc<Fetcher>,
+    pub router: Router,
+    pub pubsub: PubSub,
+    pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
+    pub fetcher: Arc<Fetcher>,
     /// Set when the node begins to serve clients.
     pub server_commands: OnceLock<AskServer>,
-}
-
-impl Surroundings {
-    pub(crate) fn new(
-        router: Router,
-        pubsub: PubSub,
-        planner: Arc<Planner>,
-        time: Arc<ClusterTime>,
-        fetcher: Arc<Fetcher>,
-    ) -> Surroundings {
-        Surroundings {
-            server_commands: OnceLock::default(),
-            router,
-            pubsub,
-            planner,
-            time,
-            fetcher,
-        }
-    }
 }
 
 #[derive(Clone)]
@@ -475,10 +455,6 @@ impl Outside for Values {
             _ => Reply::err("TRYAGAIN this node can't answer a script's questions about the server yet"),
         }
     }
-}
-
-fn is_remote(held: &KeyContent) -> bool {
-    matches!(held, Some((Value::Remote(_), _)))
 }
 
 /// Whether no command on this value takes long at this node.

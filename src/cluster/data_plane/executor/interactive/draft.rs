@@ -9,8 +9,9 @@ use super::moment::Moment;
 use crate::data_plane::executor::computed::fetcher::{ByKey, Fetched};
 use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::{Events, Micros, Millis, Mutant, mutant};
-use quorate_machine::values::Value;
-use quorate_machine::{ChannelMessage, Command, Condition, Effects, KeyContent, Publication, as_of, soonest};
+use quorate_machine::{
+    ChannelMessage, Command, Condition, Effects, KeyContent, Publication, as_of, is_remote, soonest,
+};
 use quorate_txn::{Changes, Execution};
 
 pub struct Draft {
@@ -169,7 +170,6 @@ impl Draft {
     pub(super) fn add(&mut self, changes: Changes, now: Millis, script_time: Option<Micros>) {
         let mut grown = 0;
         for (key, held) in changes.values {
-            let is_remote = |held: &KeyContent| matches!(held, Some((Value::Remote(_), _)));
             let (weight, stays_remote) = (weight_of(&held), is_remote(&held));
             let mut before = self.values.insert(key, held).flatten();
             // A value that has come from another node takes memory here only now.
