@@ -213,8 +213,10 @@ fn copies_that_are_too_large_for_a_commit_are_refused_before_they_are_fetched() 
             &mut client,
             "for i = 1, 50 do redis.call('COPY', 'large', 'copy' .. i) end",
         );
+        // All nodes of this process share the machine's memory, so their claims may be refused first.
+        let is_refusal = |why: &str| why.contains("at the most") || why.starts_with("OOM");
         assert!(
-            matches!(&refused, Reply::Error(why) if why.contains("at the most")),
+            matches!(&refused, Reply::Error(why) if is_refusal(why)),
             "{refused:?}"
         );
         assert!(cluster.bytes_between_nodes() - before < 2_000_000);
