@@ -194,7 +194,7 @@ pub fn encode<S: AsRef<str>>(request: &[S]) -> Vec<u8> {
     encode_bytes(&words)
 }
 
-pub(crate) fn encode_bytes(words: &[&[u8]]) -> Vec<u8> {
+pub fn encode_bytes(words: &[&[u8]]) -> Vec<u8> {
     let mut out = format!("*{}\r\n", words.len()).into_bytes();
     for word in words {
         out.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());

@@ -7,7 +7,7 @@ use quorate::machine::commands::{Across, Tag, parse};
 use quorate::machine::{Command, Touches};
 use quorate::testing::Cluster;
 use test_support::examples::{self, Example, Growth, Words};
-use test_support::wire::{Client, Reply};
+use test_support::wire::{Client, Reply, encode_bytes};
 
 use crate::in_process;
 
@@ -43,13 +43,8 @@ fn words(line: &str) -> Words {
 }
 
 fn send(client: &mut Client, requests: &[Words]) -> Vec<Reply> {
-    let mut bytes = Vec::new();
-    for request in requests {
-        bytes.extend(format!("*{}\r\n", request.len()).bytes());
-        for word in request {
-            bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
-        }
-    }
+    let encode = |request: &Words| encode_bytes(&Vec::from_iter(request.iter().map(|word| &word[..])));
+    let bytes: Vec<u8> = requests.iter().flat_map(encode).collect();
     client.send(&bytes).expect("the node is up");
     let replies = requests
         .iter()
