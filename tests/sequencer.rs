@@ -283,8 +283,8 @@ fn a_follow_up_waits_for_company_and_then_goes_first() {
         after 4
         two: commit 2
         > | one=Piggyback two=Piggyback
-        wakes in 6
-        after 6
+        wakes in 41
+        after 41
         > one two
         write: SET k 1
         three: commit 3

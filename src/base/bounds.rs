@@ -68,6 +68,8 @@ bounds! {
     OPTIMISTIC_TRIES_MAX = 64, tiny 2..=3, with [SHARED_TRIES_MAX], by Swarm;
     /// Keys whose values a gateway keeps for a moment after it has committed them. Batches with more keys keep none.
     RECENT_KEYS_MAX = 8192, tiny 1..=4, by Swarm;
+    /// Whole copies of other nodes' values that the runs of a node have at once. Further runs wait for their first one.
+    COPIES_BYTES_MAX = 128 << 20, tiny 1 << 20..=2 << 20, by Test("a_run_waits_for_its_first_copy_and_never_for_further_ones");
     /// Turns in the queue of one shard. Further transactions go on without one.
     TURNS_MAX = 512, tiny 1..=4, by Test("a_full_queue_refuses_turns_until_one_leaves");
     /// Contended keys that a node remembers, and as many disputed ones. Further ones are ignored.

@@ -28,6 +28,9 @@ impl GroupId {
 }
 
 impl GroupId {
+    /// No group has this id. It stands in the session of a gateway's forwarded jobs, which a shard or a coordinator may record.
+    pub const ANY: GroupId = GroupId::Coordinator(u16::MAX);
+
     /// Inverse of [`GroupId::number`].
     #[must_use]
     pub fn of_number(number: u32) -> Option<GroupId> {
@@ -66,6 +69,13 @@ pub fn gateway_of(session: SessionId) -> Option<(NodeId, GroupId)> {
     let node = NodeId::try_from(session >> 64).ok().filter(|&node| node != 0)?;
     let number = u32::try_from(session >> 32 & 0xffff_ffff).ok()?.checked_sub(1)?;
     Some((node, GroupId::of_number(number)?))
+}
+
+/// The only group that can record the requests of a session. `None` for clients' sessions and for those with [`GroupId::ANY`]: their
+/// records move with their slots.
+#[must_use]
+pub fn only_group_of(session: SessionId) -> Option<GroupId> {
+    Some(gateway_of(session)?.1).filter(|group| *group != GroupId::ANY)
 }
 
 /// Permanent id of one request. It is the key in reply tables, and the id of a transaction.

@@ -58,7 +58,9 @@ pub use backoff::Backoff;
 pub use error::{Error, Result};
 #[cfg(feature = "server")]
 pub use events::Events;
-pub use ids::{AttemptId, GroupId, NodeId, RequestId, SessionId, TxnId, gateway_of, gateway_session};
+pub use ids::{
+    AttemptId, GroupId, NodeId, RequestId, SessionId, TxnId, gateway_of, gateway_session, only_group_of,
+};
 #[cfg(feature = "server")]
 pub use memory::Policy;
 #[cfg(feature = "server")]

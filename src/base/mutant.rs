@@ -381,6 +381,10 @@ with_faults_of_transactions! {
     WaitersSpoilTurns "waiters-spoil-turns" "P28" Nodes;
     /// An owner whose transaction is releasing a lock takes it again ahead of those who wait.
     OwnerOvertakesWaiters "owner-overtakes-waiters" "P28" Nodes;
+    /// A connection whose `EXEC IFEQ` has failed in its turn queues again for its retry.
+    ComparersQueueAgain "comparers-queue-again" "P28" Nodes;
+    /// Losses in a row are counted only for a connection, so a client that reconnects for each try has none.
+    NewConnectionsForgotten "new-connections-forgotten" "P28" Nodes;
     /// A link that is cut or slow never takes a detour.
     NoDetours "no-detours" "P21" Nodes;
     /// A sick node keeps its leaderships.

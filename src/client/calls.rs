@@ -257,7 +257,7 @@ impl Client {
                 // Under the same number, since a copy may have been sent before.
                 return Box::pin(self.send_alone(&[request], tries)).await;
             }
-            let stamp = tries.number.as_ref().map(|number| number.stamp);
+            let stamp = tries.number.as_mut().map(Numbered::next_stamp);
             let answer = nodes.ask(request, skips, stamp, now, tries.deadline).await;
             if is_write && refuses_call(&answer) {
                 nodes.note_refused_call();
@@ -308,7 +308,7 @@ impl Client {
         loop {
             let answer = match self.open(tries.deadline).await {
                 Ok(mut connection) => {
-                    let once = tries.number.as_ref().map(|number| number.stamp.once());
+                    let once = tries.number.as_mut().map(|number| number.next_stamp().once());
                     let mut all = requests.to_vec();
                     if let Some(once) = &once {
                         // Before MULTI, which would queue it, it numbers the EXEC.

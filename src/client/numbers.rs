@@ -59,6 +59,8 @@ pub(super) struct Stamp {
     pub id: RequestId,
     /// All writes with lower numbers are finished, so the server may forget their replies.
     pub below: u64,
+    /// Whether no copy has been sent before. Such a write may skip two-phase commit.
+    pub is_first: bool,
 }
 
 /// The id of a write. Dropping it marks the write as finished.
@@ -104,9 +106,22 @@ impl Numbered<'_> {
         drop(known);
         let id = RequestId { session, seq };
         Numbered {
-            stamp: Stamp { id, below },
+            stamp: Stamp {
+                id,
+                below,
+                is_first: true,
+            },
             numbers,
             is_unknown: false,
+        }
+    }
+
+    /// The stamp for the next copy of the write.
+    pub(crate) fn next_stamp(&mut self) -> Stamp {
+        let is_first = std::mem::take(&mut self.stamp.is_first);
+        Stamp {
+            is_first,
+            ..self.stamp
         }
     }
 
@@ -117,18 +132,25 @@ impl Numbered<'_> {
 }
 
 impl Stamp {
+    /// The session and the number as arguments. Each `+` is explained in `docs/retries.md`.
+    fn words(self) -> [String; 2] {
+        let first = if self.is_first { "+" } else { "" };
+        [
+            format!("+{:x}", self.id.session),
+            format!("{first}{}", self.id.seq),
+        ]
+    }
+
     /// Appends the three arguments by which `QUORATE ONCE` and `CALL` number a request.
     pub(crate) fn encode(self, out: &mut Vec<u8>) {
-        string(out, format!("{:x}", self.id.session).as_bytes());
-        for number in [self.id.seq, self.below] {
-            string(out, number.format_into(&mut NumBuffer::new()).as_bytes());
-        }
+        self.words().iter().for_each(|word| string(out, word.as_bytes()));
+        string(out, self.below.format_into(&mut NumBuffer::new()).as_bytes());
     }
 
     /// `QUORATE ONCE`, which gives the next command on the connection its id.
     pub(crate) fn once(self) -> Request {
-        let session = format!("{:x}", self.id.session);
-        Request::read("QUORATE").arg(("ONCE", session, self.id.seq, self.below))
+        let [session, number] = self.words();
+        Request::read("QUORATE").arg(("ONCE", session, number, self.below))
     }
 }
 
@@ -181,9 +203,10 @@ mod tests {
                 seq: u64::MAX,
             },
             below: 7,
+            is_first: true,
         };
         let mut out = Vec::new();
         stamp.encode(&mut out);
-        assert_eq!(out, b"$2\r\nab\r\n$20\r\n18446744073709551615\r\n$1\r\n7\r\n");
+        assert_eq!(out, b"$3\r\n+ab\r\n$21\r\n+18446744073709551615\r\n$1\r\n7\r\n");
     }
 }

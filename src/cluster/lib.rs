@@ -106,7 +106,7 @@ pub use data_plane::tracking::{
 };
 pub use health::{ArchiveStatus, Cause, DiskStatus, MemoryStatus, Report, SickStatus, Sickness};
 pub use node::Node;
-pub use quorate_txn::{Execution, Outcome, Transaction};
+pub use quorate_txn::{ClientsNumber, Execution, Outcome, Sending, Transaction};
 pub use rpc::absences::{Absence, Halt};
 pub use rpc::activity::{BusyClient, EventKind, KeyScope, KeySelector, LargeKey, Prefix};
 pub use rpc::known_users::KnownUsers;

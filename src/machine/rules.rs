@@ -152,6 +152,8 @@ impl Rules {
     pub const RELEASE_0_5: Rules = Rules(7);
     /// All nodes can pin values for the transactions of others. No log entry depends on it.
     pub const REMOTE_VALUES: Rules = Rules::RELEASE_0_5;
+    /// [`RequestOption::Members`]. All nodes run the jobs of others, and look for the record of a repeated step at its shard.
+    pub const SHARD_MEMBERS: Rules = Rules::RELEASE_0_5;
     /// [`RequestOption::SharedTime`].
     pub const SHARED_TIME: Rules = Rules::RELEASE_0_5;
     /// Ledgers have marks, and all nodes confirm the loans of steps and tell of deliveries.
@@ -249,6 +251,7 @@ impl Request {
             RequestOption::Unrecorded(_) => Rules::UNRECORDED_READS,
             RequestOption::AllowsOom => Rules::REDO,
             RequestOption::SharedTime(_) => Rules::SHARED_TIME,
+            RequestOption::Members(_) => Rules::SHARD_MEMBERS,
             RequestOption::Yield(Yield::Joined) => Rules::JOINED_WRITES,
             RequestOption::Yield(_) => Rules::YIELDS,
         });

@@ -14,7 +14,7 @@
 //!
 //! `run`, `replies` and `strict` execute commands; `first_phase`, `second_phase`, `shared_time` and `stamps` transactions. `eviction` also removes expired
 //! keys. `ready_keys` is for blocking commands, `listing` for `TXN`. `slots`, `departing` and `recovery` move and repair slots,
-//! `feeds` serves change feeds, and `watching` is for `WATCH` of absent keys.
+//! `members` records the jobs of a batch, `feeds` serves change feeds, and `watching` is for `WATCH` of absent keys.
 
 pub(crate) mod chores;
 pub(crate) mod departing;
@@ -24,6 +24,7 @@ pub(crate) mod finished;
 mod first_phase;
 mod head;
 pub(crate) mod listing;
+mod members;
 pub(crate) mod parked;
 pub(crate) mod ready_keys;
 mod recorded;
@@ -185,6 +186,12 @@ impl Shard {
     #[must_use]
     pub fn parked(&self) -> usize {
         self.head.parked.len()
+    }
+
+    /// Whether feeds or tracking clients are told of its changes.
+    #[must_use]
+    pub fn is_followed(&self) -> bool {
+        !self.keyspace.queues.is_empty() || self.keyspace.interest.tracked.is_wanted()
     }
 
     /// The prepared transactions that wait for their decision.

@@ -19,6 +19,7 @@ pub struct Execution {
     pub conditions: Vec<Condition>,
     /// The client's own number for the request, and the watermark below which all of its numbers are finished.
     pub id: Option<(RequestId, u64)>,
+    pub sending: Sending,
     /// A burst of a resumable connection. Unlike other numbered requests, it may have blocked, and its commands run apart if it is refused.
     pub is_step: bool,
     /// True for `EXEC`. A retry of it may have other commands and watch other keys.
@@ -27,6 +28,8 @@ pub struct Execution {
     pub strict: bool,
     /// Its connection has a turn on the watched keys.
     pub has_turn: bool,
+    /// How many transactions in a row its connection has lost. `None` if turns wouldn't help it, because it is too slow for them.
+    pub losses: Option<u8>,
     /// The latest time that a script has seen whose effects are among the commands.
     pub script_time: Option<Micros>,
     /// The shards that commands on all keys read. `None`: all.
@@ -39,8 +42,29 @@ pub struct Execution {
     pub transactions: Vec<Transaction>,
 }
 
+/// What a client says about the other copies of a numbered request. It decides where the outcome can be recorded (`route.rs`).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Sending {
+    /// There may be any, even with other keys.
+    #[default]
+    Unmarked,
+    /// There is none so far. If the client sends one, that is a `Repeat`, and the answer to this one no longer counts.
+    First,
+    /// The same commands may have been sent as `First`.
+    Repeat,
+}
+
+/// A client's number for a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ClientsNumber {
+    pub id: RequestId,
+    /// All smaller numbers of the session are finished.
+    pub below: u64,
+    pub sending: Sending,
+}
+
 /// The commands of a request that its client means to be atomic.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transaction {
     pub commands: Range<usize>,
     pub is_strict: bool,
@@ -68,6 +92,16 @@ impl Outcome {
 }
 
 impl Execution {
+    /// A request with this number, and nothing else yet.
+    #[must_use]
+    pub fn under(number: Option<ClientsNumber>) -> Execution {
+        Execution {
+            id: number.map(|number| (number.id, number.below)),
+            sending: number.map(|number| number.sending).unwrap_or_default(),
+            ..Execution::default()
+        }
+    }
+
     /// Its transactions, in order.
     pub fn each_transaction(&self) -> impl Iterator<Item = Transaction> {
         let count = self.commands.len();

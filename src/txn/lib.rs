@@ -43,7 +43,8 @@
 //! wait for the locks (`raft/reader.rs`).
 //!
 //! **A request commits at most once.** All copies of it have the same number, and the number names one coordinator. That coordinator stages
-//! one attempt at a time, and answers later copies from its record (`machine/members.rs` does the same for the jobs of a batch).
+//! one attempt at a time, and answers later copies from its record (`machine/members.rs` does the same for the jobs of a batch). A first
+//! copy on one shard needs no coordinator, and `route.rs` says why.
 //!
 //! **There is no deadlock.** A coordinator runs transactions that share a key one after another (`admission.rs`). Between coordinators, a
 //! prepare waits only for younger transactions, and is refused otherwise (wait-die). So waits form no cycle.
@@ -79,7 +80,7 @@ mod stamped;
 
 pub use committing::do_votes_commit;
 pub use coordinator::{Answer, Coordinator, Effect, Part, Query, Txn};
-pub use execution::{Execution, Outcome, Transaction};
+pub use execution::{ClientsNumber, Execution, Outcome, Sending, Transaction};
 pub use now::Now;
 pub use optimistic::Optimistic;
 pub use plan::{Gather, Plan, Work};

@@ -13,7 +13,8 @@
 //!
 //! A new attempt follows only one that is known to have had no effect, so no request runs twice. Within an attempt, only the router
 //! resends, with the same *number* (idempotency key). To *settle* a number is to get its recorded outcome, or else to log an abort under
-//! it, so that no copy of the request can commit later.
+//! it, so that no copy of the request can commit later. If another copy may have taken the shortcut (`route.rs`), the loop closes that before
+//! it attempts or settles anything.
 
 use std::future::ready;
 
@@ -24,7 +25,8 @@ use quorate_base::{Error, Result, RetryReason};
 pub trait Driver {
     fn job(&mut self) -> &mut Job;
 
-    /// Classifies the job, tries it once, and returns what [`Job::after`] or [`Job::after_forwarding`] says.
+    /// Classifies the job, tries it once, and returns what [`Job::after`] or [`Job::after_forwarding`] says. If the job
+    /// [has to close the shortcut](Job::has_to_close_shortcut) for its route, returns [`Next::Again`] instead of trying it.
     fn attempt(&mut self) -> impl Future<Output = Next>;
 
     /// Waits until the job can be planned again. Returns false if there is no time left.
@@ -33,6 +35,11 @@ pub trait Driver {
     /// Whether a linearizable read finds that one of the job's conditions fails. `false` is always safe: the commit checks them again.
     fn has_lost(&mut self) -> impl Future<Output = bool> {
         ready(false)
+    }
+
+    /// Returns the recorded outcome if a copy of the job has committed by the shortcut. Otherwise makes sure that none ever will.
+    fn close_shortcut(&mut self) -> impl Future<Output = Result<Option<Outcome>>> {
+        ready(Ok(None))
     }
 
     /// Returns the recorded outcome if a copy of the job has committed. Otherwise logs an abort under its number, so that none ever will.
@@ -51,7 +58,14 @@ pub async fn serve(driver: &mut impl Driver) -> Result<Outcome> {
     loop {
         next = match next {
             Next::Answer(result) => return result,
-            // A forwarded job that has timed out or must run alone. The error is definite, so its gateway can safely run it again.
+            Next::Again | Next::Settle(_) | Next::LookUp if driver.job().has_to_close_shortcut() => {
+                if let Some(recorded) = driver.close_shortcut().await? {
+                    return Ok(recorded);
+                }
+                driver.job().note_shortcut_closed();
+                next
+            }
+            // The error is definite, so its gateway can safely run it again.
             Next::Again if driver.job().has_to_return() => {
                 return Err(Error::Retry("the job has to run at its gateway".into()));
             }
@@ -65,7 +79,7 @@ pub async fn serve(driver: &mut impl Driver) -> Result<Outcome> {
             // The node that the job was forwarded to hasn't answered, and may still commit it. Only a logged abort makes a rerun safe.
             Next::LookUp => match driver.settle(None).await? {
                 Some(recorded) => return Ok(recorded),
-                None => Next::Again,
+                None => driver.job().after_look_up(),
             },
         };
     }

@@ -1,9 +1,20 @@
-//! Decides how a request is executed ([`classify`]).
+//! Decides how a request is executed ([`classify`]), and where the outcome of a numbered one is recorded.
+//!
+//! # The shortcut
+//!
+//! All copies of a numbered request have to meet at one group. A command on one slot finds its record at that slot's shard. Other requests
+//! meet at the coordinator that their number names, because their slots may be on several shards by the time of a retry.
+//!
+//! That would cost two-phase commit even on one shard. So a copy that is known to be the [first](crate::Sending::First) takes a *shortcut*:
+//! it commits in one log entry, and is recorded with the slot of its [record key](crate::Optimistic::record_key). Each later copy *closes*
+//! the shortcut before it goes to the coordinator: it asks the shard that has that slot now for the record, or else has the number refused
+//! there. The shard's log orders the two, and record and refusal move with the slot. So either the later copy finds the record, or the
+//! first one can only commit by the coordinator, too.
 
 use bytes::Bytes;
 use smallvec::SmallVec;
 
-use super::{Execution, Plan};
+use super::{Execution, Optimistic, Plan, Sending};
 use quorate_base::{GroupId, RequestId};
 use quorate_machine::commands::Sharing;
 use quorate_machine::{Command, Condition, SessionOwner, Touches};
@@ -28,7 +39,7 @@ pub enum Route {
     ///
     /// For 64 clients that pipeline 16 `SET`s, [`Route::Commit`] gives about 0.7 times the throughput, and [`Route::Compute`] 0.6 times.
     Merge,
-    /// A job of the scheduler that runs at the gateway, on values that were read before. The result is committed if they haven't changed.
+    /// A job of the scheduler that runs outside the log, on values that were read before. The result is committed if they haven't changed.
     Compute { is_alone: bool },
 }
 
@@ -36,9 +47,6 @@ pub enum Route {
 pub trait Situation {
     /// Whether the shards of these keys have leaders. A request that waits for one would hold up those that run with it.
     fn are_led(&self, keys: &[&Bytes]) -> bool;
-
-    /// Whether transactions queue for one of the request's keys because of conflicts, and its other values are cheap to read.
-    fn is_contended(&self, request: &Execution) -> bool;
 
     /// The request's commands by shard, by the newest map. `None` if they can't be split.
     fn plan(&self, request: &Execution) -> Option<Plan>;
@@ -66,20 +74,15 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
     // Whether the coordinator records the outcome, not the shard. This must depend on the request alone: otherwise a retry through another
     // node could look for the record in the wrong group, and run a second time.
     let by_number = request.is_recorded_by_number() || request.id.is_some() && request.spans_slots();
-    if shards == 1 && !by_number {
+    // Without keys, the shard might not have the slot at which a later copy looks.
+    let has_keys = || Optimistic::keys(&request.commands).is_some_and(|keys| !keys.is_empty());
+    if shards == 1 && (!by_number || request.sending == Sending::First && has_keys()) {
         return Route::Write;
     }
-    if !may_share(request, Batch::Planned, situation) {
-        return Route::Commit;
+    if may_share(request, Batch::Planned, situation) {
+        return Route::Merge;
     }
-    // A numbered request is never rerouted by contention: planned and computed jobs record their replies in different forms, and all copies
-    // of a request have to agree on the form.
-    if request.id.is_none() && request.conditions.is_empty() && situation.is_contended(request) {
-        // It joins the scripts on these keys, which it would overtake again and again. In separate batches, scripts and `EXEC`s
-        // on the same eight keys have about half the throughput.
-        return Route::Compute { is_alone: false };
-    }
-    Route::Merge
+    Route::Commit
 }
 
 /// The route of independent commands whose keys may have moved. Only the leading ones on one shard are sent, which keeps their order. The
@@ -123,7 +126,7 @@ fn may_share(request: &Execution, batch: Batch, situation: &impl Situation) -> b
         ..
     } = request;
     let allows = |command: &Command| match batch {
-        // The job runs at the gateway whether it shares or not, so `Sharing::AtShard` is no reason to keep it out of the batch.
+        // The job runs outside the log whether it shares or not, so `Sharing::AtShard` is no reason to keep it out of the batch.
         Batch::Computed => command.sharing() >= Sharing::AtShard,
         Batch::Planned => command.sharing() >= Sharing::Unnumbered,
         // Reads of all keys have batches of their own.
@@ -166,20 +169,16 @@ pub fn coordinator_among(id: RequestId, count: u16) -> GroupId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Job, Next, Optimistic, Tried};
+    use crate::{Job, Next, Tried};
     use quorate_base::{Error, RequestId, RetryReason};
     use quorate_machine::commands::parsed;
 
-    /// A key's shard is its first digit. Shard 9 has no leader, and the key `1hot` is contended.
+    /// A key's shard is its first digit. Shard 9 has no leader.
     struct Usual;
 
     impl Situation for Usual {
         fn are_led(&self, keys: &[&Bytes]) -> bool {
             keys.iter().all(|key| key[0] != b'9')
-        }
-
-        fn is_contended(&self, request: &Execution) -> bool {
-            Optimistic::keys(&request.commands).is_some_and(|keys| keys.contains(&"1hot".into()))
         }
 
         fn plan(&self, request: &Execution) -> Option<Plan> {
@@ -209,11 +208,10 @@ mod tests {
         for (lines, expected) in [
             ("MGET 1a 1b", Route::Read),
             ("MGET 1a 2b", Route::Snapshot),
-            ("RENAME 1a 1hot", Route::Write),
+            ("RENAME 1a 1b", Route::Write),
             ("MSET 1a x 2b x", Route::Merge),
             ("MSET 1a x 9b x", Route::Commit),
             ("FLUSHALL", Route::Commit),
-            ("MSET 1hot x 2b x", Route::Compute { is_alone: false }),
             ("RENAME 1a 2b", Route::Compute { is_alone: false }),
             ("EVAL x 1 1a", Route::Compute { is_alone: false }),
             ("EVAL x 1 9a", Route::Compute { is_alone: true }),
@@ -252,6 +250,14 @@ mod tests {
         };
         assert_eq!(route("SET 1a x", numbered), Route::Write);
         assert_eq!(route("MSET 1a x 1b x", numbered), Route::Merge);
+        for (sending, expected) in [(Sending::First, Route::Write), (Sending::Repeat, Route::Merge)] {
+            let marked = |request: &mut Execution| {
+                numbered(request);
+                request.sending = sending;
+            };
+            assert_eq!(route("MSET 1a x 1b x", marked), expected);
+            assert_eq!(route("MSET 1a x 2b x", marked), Route::Merge);
+        }
         assert_eq!(route("SET 2a x", watching), Route::Merge);
         assert_eq!(route("EVAL x 1 1a", numbered), Route::Compute { is_alone: false });
     }

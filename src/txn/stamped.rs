@@ -77,10 +77,13 @@ impl Used {
         used
     }
 
-    /// The commands that ask each shard for its stamp. They have to be the last ones. There are none unless the commit needs two phases,
-    /// as it does for several shards or if it `has_members`.
-    pub(crate) fn ask(&self, has_members: bool) -> Vec<Command> {
-        if self.shards.len() < 2 && !has_members || self.written().next().is_none() {
+    pub(crate) fn shards(&self) -> impl Iterator<Item = u16> {
+        self.shards.keys().copied()
+    }
+
+    /// The commands that ask each shard for its stamp, for a commit in two phases. They have to be the last ones.
+    pub(crate) fn ask(&self) -> Vec<Command> {
+        if self.written().next().is_none() {
             return Vec::new();
         }
         let firsts = self.shards.values().filter_map(|keys| keys.first());

@@ -99,7 +99,6 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     ("gateway/access/refusals.rs", "NAME_BYTES_MAX"),
     ("gateway/observe/audit/mod.rs", "CHARS_MAX"),
     ("gateway/observe/breakdown.rs", "PARTS_MAX NAMED_MAX"),
-    ("cluster/data_plane/executor/conflicts.rs", "CONDITIONS_MAX"),
 ("cluster/data_plane/sketch.rs", "KEYS_OF_ONE_MAX KEY_BYTES_MAX"),
 ("gateway/observe/hot_keys.rs", "SHOWN_MAX"),
     ("gateway/server/admin/console.rs", "SLOW_MAX SLOW_WORDS_MAX"),

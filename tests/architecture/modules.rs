@@ -14,6 +14,7 @@ pub(crate) const MODULES: &[(&str, &[&str])] = &[
             "findings",
             "rpc",
             "data_plane/sketch",
+            "data_plane/disputes",
             "data_plane/memory",
             "data_plane/pubsub",
             "data_plane/blocking",

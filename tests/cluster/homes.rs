@@ -1,4 +1,4 @@
-//! Scripts of several gateways on the same keys run at the home of these keys. Clients don't notice that, nor that the home dies.
+//! Scripts run at the leader of their keys, their home. Clients don't notice that, nor that the home dies.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -115,7 +115,6 @@ fn guest_and_others(nodes: &Nodes, key: &str) -> (u64, Vec<u64>) {
 fn home_dies_at(point: &str, shards: usize) -> u64 {
     let mut nodes = Nodes::prepare(|text| text.replace("shards = 4", "shards = 7"));
     let home = start_with_failing_leader(&mut nodes, GroupId::Shard(0), point);
-    // Whichever key has the first conflict names the group, so all are on shards that the home leads.
     let keys = nodes.key_per_shard("a");
     let keys: Vec<&str> = keys
         .iter()
@@ -253,6 +252,61 @@ fn a_script_at_the_home_publishes_once_and_an_endless_one_is_killed_at_its_gatew
             "{killed:?}"
         );
     });
+}
+
+#[test]
+fn a_slow_script_runs_at_its_home_and_holds_up_only_its_own_keys() {
+    let nodes = Nodes::start(|text| text);
+    let (guest, _) = guest_and_others(&nodes, "n");
+    let (home, mut client) = ((guest + 1) % 3 + 1, nodes.client(guest));
+    assert!(call(&mut client, &["CONFIG", "SET", "lua-time-limit", "50000"]).is_ok());
+    let library = "#!lua name=slow\nredis.register_function('endless', function(keys) redis.call('set', keys[1], 1) while true do end end)";
+    call(&mut client, &["FUNCTION", "LOAD", library]);
+    client
+        .send(&encode(&["FCALL", "endless", "1", "n"]))
+        .expect("the node is up");
+    eventually("it runs at the home", TIMEOUT, || {
+        let stats = format!(
+            "{:?}",
+            super::turns::texts(&call(&mut nodes.client(home), &["FUNCTION", "STATS"]))
+        );
+        stats.contains("endless").then_some(())
+    });
+    for (node, count) in NODES.into_iter().zip(1..) {
+        assert_eq!(
+            call(&mut nodes.client(node), &["EVAL", COUNT, "1", "{n}other"]),
+            Reply::Int(count)
+        );
+    }
+    assert!(call(&mut nodes.client(guest), &["FUNCTION", "KILL"]).is_ok());
+    let killed = client.receive().expect("the node is up");
+    assert!(
+        matches!(&killed, Reply::Error(why) if why.contains("killed")),
+        "{killed:?}"
+    );
+    assert_eq!(call(&mut client, &["EXISTS", "n"]), Reply::Int(0));
+    assert_eq!(
+        sent_home(&nodes, guest, "returned"),
+        0,
+        "it has run again at its gateway"
+    );
+}
+
+#[test]
+fn a_script_that_only_reads_stays_at_a_replica_until_it_writes() {
+    let nodes = Nodes::start(|text| text);
+    let (guest, _) = guest_and_others(&nodes, "n");
+    let script = "if ARGV[1] then redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1])";
+    let mut client = nodes.client(guest);
+    let mut forwarded_of_ten = |more: &[&str]| {
+        let before = sent_home(&nodes, guest, "committed");
+        for _ in 0..10 {
+            call(&mut client, &[&["EVAL", script, "1", "n"], more].concat());
+        }
+        sent_home(&nodes, guest, "committed") - before
+    };
+    // The home knows the script only after its first run, and the gateway finds out about a write by running it.
+    assert_eq!([forwarded_of_ten(&[]), forwarded_of_ten(&["write"])], [2, 9]);
 }
 
 /// Calls a script under the number `seq` of a session.

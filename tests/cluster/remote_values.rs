@@ -261,3 +261,44 @@ fn a_transaction_fails_without_an_effect_if_the_node_with_its_value_restarts() {
     assert!(matches!(call(&mut clients[1], "COMMIT"), Reply::Error(_)));
     assert_eq!(call(&mut clients[0], &format!("EXISTS {all}")).number(), Some(24));
 }
+
+#[test]
+fn the_reads_after_begin_cost_the_same_however_many_keys_came_before() {
+    let cluster = spread();
+    let mut client = open(cluster.addrs()[0]);
+    let mut bytes_for_each = |count: u64| {
+        let sets = (0..count).map(|n| words(&format!("SET {count}:{n} 1")));
+        let requests = [vec![words("BEGIN PINNED")], sets.collect(), vec![words("COMMIT")]].concat();
+        let before = cluster.bytes_between_nodes();
+        assert!(send(&mut client, &requests).iter().all(Reply::is_ok));
+        (cluster.bytes_between_nodes() - before) / count
+    };
+    let (few, many) = (bytes_for_each(100), bytes_for_each(1000));
+    assert!(
+        many < 2 * few,
+        "{few} bytes for each of 100 keys, and {many} for each of 1,000"
+    );
+}
+
+#[test]
+fn a_loop_in_a_script_sends_no_command_to_another_node() {
+    let cluster = spread();
+    let script = "for n = 1, 500 do redis.call('zscore', KEYS[1], n) end return redis.call('zadd', KEYS[1], 0, 'first')";
+    for address in cluster.addrs() {
+        let mut client = open(address);
+        let members = (0..20_000).map(|n| format!(" {n} {n}")).collect::<String>();
+        send(
+            &mut client,
+            &[words("DEL board"), words(&format!("ZADD board{members}"))],
+        );
+        let before = cluster.bytes_between_nodes();
+        let reply = client
+            .call(&["EVAL", script, "1", "board"])
+            .expect("the node is up");
+        let bytes = cluster.bytes_between_nodes() - before;
+        assert!(
+            reply == Reply::Int(1) && bytes < FEW_BYTES / 4,
+            "{reply:?} after {bytes} bytes"
+        );
+    }
+}

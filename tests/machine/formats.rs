@@ -135,6 +135,15 @@ fn options() {
         is_awaited: true,
     };
     check(&Terms::from(RequestOption::SharedTime(shared)), "01120701");
+    let member = quorate_machine::Member {
+        id: quorate_base::RequestId { session: 1, seq: 2 },
+        below: 3,
+        share: vec![(quorate_base::GroupId::Shard(4), 5..6)],
+    };
+    check(
+        &Terms::from(RequestOption::Members(vec![member])),
+        "0113010102030101040506",
+    );
 }
 
 /// Replicas compare digests of their encoded state, which has the requests that wait for locks.

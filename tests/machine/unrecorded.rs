@@ -217,13 +217,13 @@ fn a_read_that_is_too_large_fails_by_itself() {
 #[test]
 fn a_forwarded_job_that_only_reads_gets_no_record_beside_one_that_writes() {
     let mut scratch = Scratch::new(0, false);
-    let runs = [(1, WRITE, false), (2, READ, false), (3, READ, true)].map(|(seq, text, is_clients)| {
+    let runs = [(1, WRITE, false), (2, READ, false), (3, READ, true)].map(|(seq, text, may_have_copies)| {
         let (mut job, effects) = (job(text), RefCell::default());
         job.number = Some(Number {
             id: txn(seq),
             below: 0,
             coordinator: COORDINATOR,
-            is_clients,
+            may_have_copies,
         });
         let ran = scratch.run(&job.request.commands, false, 0, &effects, |command, view| {
             let reply = command.run(view);

@@ -15,7 +15,8 @@ use tokio::time::Instant;
 
 use self::Release::{ByCommand, ByScript, InTransaction};
 use self::UpdateMethod::{
-    Begin, CompareAndSet, Lock, Multi, Plain, Pop, Script, SlowWatch, Touch, Watch, WatchOther,
+    Begin, CompareAndSet, IfEqual, Lock, Multi, OnManyKeys, Plain, Pop, Reconnecting, Script, SlowWatch,
+    Touch, Watch, WatchOther,
 };
 use crate::client::{Client, Sent, command, text};
 use crate::history::Shared as History;
@@ -33,6 +34,14 @@ pub enum UpdateMethod {
     CompareAndSet,
     /// Watches a key of its own, and changes the accounts without reading them.
     WatchOther,
+    /// Reads the accounts, and has its `EXEC` compare them.
+    IfEqual,
+    /// Watches or reads 70 keys that never change, and then the accounts. `true`: after `BEGIN`.
+    OnManyKeys(bool),
+    /// Takes a new connection for each try. It only watches the accounts, or else changes them after `BEGIN`.
+    Reconnecting {
+        begins: bool,
+    },
     /// Changes one account after the other, between `BEGIN` and `COMMIT`.
     Begin,
     Multi,
@@ -73,6 +82,11 @@ pub const MIXTURES: &[&[UpdateMethod]] = &[
     &[Begin],
     &[Begin, Watch, Script, Plain],
     &[Begin, Touch],
+    &[IfEqual],
+    &[IfEqual, Plain, Script],
+    &[OnManyKeys(false), OnManyKeys(true), Plain],
+    &[Reconnecting { begins: false }, Plain],
+    &[Reconnecting { begins: true }, Touch],
 ];
 const CLIENTS: usize = 32;
 /// A measurement ends when the median client has so many commits, or after the longest time. With few keys, it outlasts the losses by
@@ -147,7 +161,36 @@ impl Link {
             format!("DECR {from}; INCR {to}"),
             format!("lock:{}", from.min(to)),
         );
+        if let Reconnecting { .. } = way {
+            *self = Link::Plain(Client::new(client_address(owner % 3)));
+        }
+        let unchanging = || {
+            (0..70)
+                .map(|n| format!("article:{n}"))
+                .collect::<Vec<_>>()
+                .join(" ")
+        };
         let last = match way {
+            IfEqual => {
+                let seen = self.balances(&format!("{from} {to}")).await;
+                format!(
+                    "MULTI; {transfer}; EXEC IFEQ {from} {} IFEQ {to} {}",
+                    seen[0], seen[1]
+                )
+            }
+            OnManyKeys(false) => {
+                self.watch(way, &format!("{} {from} {to}", unchanging())).await;
+                format!("MULTI; {transfer}; EXEC")
+            }
+            OnManyKeys(true) => {
+                self.run(&format!("BEGIN PINNED; MGET {} {from} {to}", unchanging()))
+                    .await;
+                return self.run(&format!("{transfer}; COMMIT")).await == "OK";
+            }
+            Reconnecting { begins: false } => {
+                self.watch(way, &format!("{from} {to}")).await;
+                format!("MULTI; INCR report:{owner}; EXEC")
+            }
             Watch | SlowWatch | CompareAndSet => {
                 let Some(seen) = self.watch(way, &format!("{from} {to}")).await else {
                     return false;
@@ -163,7 +206,7 @@ impl Link {
                     .await;
                 format!("MULTI; {transfer}; EXEC")
             }
-            Begin => {
+            Begin | Reconnecting { begins: true } => {
                 self.run(&format!("BEGIN PINNED; DECR {from}")).await;
                 self.run(&format!("INCR {to}")).await;
                 return self.run("COMMIT").await == "OK";
@@ -191,7 +234,10 @@ impl Link {
             }
         };
         let is_done = self.run(&last).await != "(nil)";
-        let may_lose = matches!(way, Watch | SlowWatch | CompareAndSet);
+        let may_lose = matches!(
+            way,
+            Watch | SlowWatch | CompareAndSet | IfEqual | OnManyKeys(_) | Reconnecting { .. }
+        );
         assert!(is_done || may_lose, "a conflict is invented: {last}");
         is_done
     }
@@ -221,6 +267,10 @@ async fn measure(links: &mut [Link], ways: &[UpdateMethod], keys: usize) -> Meas
     if ways.contains(&Pop) {
         let pushes = (0..keys).map(|key| format!("RPUSH list:{} x", name(key)));
         links[0].run(&pushes.collect::<Vec<_>>().join("; ")).await;
+    }
+    if ways.contains(&IfEqual) {
+        let zeros: Vec<String> = (0..keys).map(|key| format!("{} 0", name(key))).collect();
+        links[0].run(&format!("MSET {}", zeros.join(" "))).await;
     }
     let (commits, began, took) = (RefCell::new(vec![0; clients]), Instant::now(), RefCell::new(None));
     let run = async |(client, link): (usize, &mut Link)| {

@@ -233,6 +233,8 @@ hunts! {
         retries_queue_again: 12, "a client starves";
         waiters_spoil_turns: 13, "a client starves";
         turns_never_widen: 16, "a client starves";
+        comparers_queue_again: 18, "a client starves";
+        new_connections_forgotten: 20, "a client starves";
     }
     OF_SHRINKING {
         joint_configuration_skipped: 0, STALE;

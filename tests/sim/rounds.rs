@@ -14,7 +14,9 @@ use serde_json::Value;
 
 use self::Feature::{Command, Events, Multi, Replica, Tracking};
 use crate::client::{Client, Sent, command, text};
+use crate::history::Shared as History;
 use crate::profile::{Profile, Scenario};
+use crate::resuming::Connection;
 use crate::verify::{ask, until};
 use crate::world::{World, client_address};
 
@@ -86,7 +88,7 @@ const REPEATS: usize = 5;
 /// Rounds per request that are put down to upkeep, such as transfers of leadership.
 const UPKEEP: f64 = 0.1;
 /// Longer than the delay of entries that no client waits for.
-const SETTLES: Duration = Duration::from_millis(30);
+const SETTLES: Duration = Duration::from_millis(100);
 
 impl Profile {
     pub fn draw_rounds(seed: u64, rng: &mut SmallRng) -> Profile {
@@ -102,6 +104,7 @@ impl Profile {
 impl World<'_> {
     pub fn count_rounds(&mut self, place: usize) {
         let ((feature, factor), history) = (FEATURES[place], self.history.clone());
+        let resumable = self.history.clone();
         self.heal();
         self.run_for(Duration::from_secs(1));
         self.run_client("rounds", async move {
@@ -122,11 +125,83 @@ impl World<'_> {
             }
             assert!(cliffs.is_empty(), "too many rounds per request in the run of {feature:?}: {cliffs:#?}");
             if matches!(feature, Multi(_)) {
+                check_work_on_one_shard(&resumable).await;
+                check_follow_ups_ride_along().await;
                 let (leased, waiting) = (read_own_writes("local").await, read_own_writes("index").await);
                 assert!(leased + 10 < waiting, "reads of own writes take rounds: {leased} with leases, {waiting} without");
             }
         });
     }
+}
+
+/// Work on one shard takes one entry through any node, numbered or not, even if its keys are in several slots.
+async fn check_work_on_one_shard(history: &History) {
+    const TIMES: u32 = 10;
+    let mut client = Client::new(client_address(0));
+    // Of 40 keys, some two are on one shard.
+    let mut pair = None;
+    for other in 1..40 {
+        let (before, other) = (log_entries().await, format!("pair:{other}"));
+        ask(&mut client, &["MSET", "pair:0", "0", &other, "0"]).await;
+        tokio::time::sleep(Duration::from_millis(400)).await;
+        if log_entries().await - before == 1 {
+            pair = Some(other);
+            break;
+        }
+    }
+    let other = pair.expect("two keys are on one shard");
+    let exec = format!("MULTI; DECR pair:0; INCR {other}; EXEC");
+    let script =
+        format!("EVAL redis.call('DECR',KEYS[1])return(redis.call('INCR',KEYS[2])) 2 pair:0 {other}");
+    for (node, request) in (0..3).flat_map(|node| [(node, &exec), (node, &script)]) {
+        let mut client = Client::new(client_address(node));
+        let session = 7000 + request.len() * 3 + node;
+        let mut connection = Connection::never_cut(session as u64, history);
+        connection.run("SET warm 1").await;
+        let before = log_entries().await;
+        for number in 1..=TIMES {
+            connection.run(request).await;
+            let lines = format!("{request}; QUORATE ONCE +{session} +{number} {number}; {request}");
+            for lines in lines
+                .split_inclusive("EXEC; ")
+                .map(|lines| lines.trim_end_matches("; "))
+            {
+                let commands = lines
+                    .split("; ")
+                    .map(|line| command(&Vec::from_iter(line.split(' '))));
+                client.send(&commands.collect::<Vec<_>>()).await;
+            }
+        }
+        let entries = log_entries().await - before;
+        assert!(
+            (3 * TIMES..4 * TIMES).contains(&entries),
+            "{entries} rounds for {} × {request}",
+            3 * TIMES
+        );
+    }
+}
+
+/// With transactions some tens of milliseconds apart, decisions and unlocks take no rounds of their own.
+async fn check_follow_ups_ride_along() {
+    const TIMES: u32 = 40;
+    let mut client = Client::new(client_address(0));
+    let write: Vec<&str> = "MSET a 1 b 1 c 1 d 1 e 1 f 1".split(' ').collect();
+    let mut rounds_with = async |pause: Duration| {
+        let before = log_entries().await;
+        for _ in 0..TIMES {
+            ask(&mut client, &write).await;
+            tokio::time::sleep(pause).await;
+        }
+        log_entries().await - before
+    };
+    let (dense, sparse) = (
+        rounds_with(Duration::ZERO).await,
+        rounds_with(Duration::from_millis(25)).await,
+    );
+    assert!(
+        sparse < dense + TIMES / 2,
+        "follow-ups take rounds: {sparse} with pauses, {dense} without"
+    );
 }
 
 /// The rounds of transactions after each of which their client reads a key. Without a lease, that read has to have the commit logged.

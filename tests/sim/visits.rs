@@ -34,6 +34,9 @@ enum Form {
 struct Visit {
     session: u64,
     form: Form,
+    /// Whether it marks its first copy, so that this may commit without a coordinator.
+    marks: bool,
+    copies: usize,
     began: Instant,
     known: ClientOutcome,
 }
@@ -45,11 +48,15 @@ impl Visit {
     }
 
     fn commands(&self) -> Vec<Frame> {
-        let (session, key) = (format!("{:x}", self.session), self.key());
-        let other = format!("w:{}", self.session);
-        let once = command(&["QUORATE", "ONCE", &session, "1", "1"]);
+        let sign = if self.marks { "+" } else { "" };
+        let (session, key) = (format!("{sign}{:x}", self.session), self.key());
+        let (other, number) = (
+            format!("w:{}", self.session),
+            if self.copies == 1 { "+1" } else { "1" },
+        );
+        let once = command(&["QUORATE", "ONCE", &session, number, "1"]);
         match self.form {
-            Form::Call => vec![command(&["QUORATE", "CALL", &session, "1", "1", "INCR", &key])],
+            Form::Call => vec![command(&["QUORATE", "CALL", &session, number, "1", "INCR", &key])],
             Form::Script => vec![once, command(&["EVAL", SCRIPT, "2", &key, &other])],
             Form::Exec => {
                 let exec = [&["MULTI"][..], &["INCR", &key], &["INCR", &other], &["EXEC"]];
@@ -88,6 +95,8 @@ impl Worker {
                     &mut self.rng,
                     &[Form::Call, Form::Call, Form::Exec, Form::Script, Form::Steps],
                 ),
+                marks: self.rng.random_bool(0.6),
+                copies: 0,
                 began: Instant::now(),
                 known: ClientOutcome::Open,
             };
@@ -112,6 +121,7 @@ impl Worker {
             return self.connect_resumably(visit).await;
         }
         self.switch_node();
+        visit.copies += 1;
         let Sent::Replied(replies) = self.send(&visit.commands()).await else {
             return;
         };

@@ -14,10 +14,6 @@ impl Situation for Alone<'_> {
         false
     }
 
-    fn is_contended(&self, _: &Execution) -> bool {
-        false
-    }
-
     fn plan(&self, _: &Execution) -> Option<Plan> {
         Some(self.0.clone())
     }

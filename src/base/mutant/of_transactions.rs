@@ -59,6 +59,10 @@ macro_rules! with_faults_of_transactions {
             ClaimsLostInSnapshot "claims-lost-in-snapshot" "P4" Batches;
             /// A batch leaves out the numbers that gateways have given to forwarded jobs.
             ForwardedUnnumbered "forwarded-unnumbered" "P4" Batches;
+            /// A shard commits the members of a batch although it knows their numbers.
+            ShardMembersUnchecked "shard-members-unchecked" "P4" Batches;
+            /// A later copy of a request goes to its coordinator without asking the shard at which the first copy may commit.
+            ShortcutStaysOpen "shortcut-stays-open" "P4" Batches;
             /// A batch has numbers of several coordinators.
             CoordinatorsMixed "coordinators-mixed" "P4" Batches;
             /// A job joins a batch in which an earlier one names a key that it watches.

@@ -11,6 +11,7 @@
 //! | module | what it has |
 //! |---|---|
 //! | `sketch` | finds the keys that occur most often |
+//! | `disputes` | the keys on which transactions have lately lost |
 //! | `memory` | memory limits and eviction |
 //! | `pubsub` | channels and keyspace events |
 //! | `blocking` | wait queues of blocked clients |
@@ -28,6 +29,7 @@
 
 pub(crate) mod blocking;
 pub(crate) mod commit;
+pub(crate) mod disputes;
 pub(crate) mod executor;
 pub(crate) mod jobs;
 pub(crate) mod memory;

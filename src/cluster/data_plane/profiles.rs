@@ -12,8 +12,8 @@ use quorate_machine::commands::Eval;
 
 /// Longer names of functions aren't remembered.
 const NAME_BYTES_MAX: usize = 256;
-/// How many runs of a script count as heavy after one that was.
-const HEAVY_RUNS: u32 = 200;
+/// How many runs of a script count as heavy after one that was, or as writing after one that has written.
+const STICKY_RUNS: u32 = 200;
 /// What a command other than a script takes, if its values are small.
 const COMMAND: Duration = Duration::from_micros(10);
 
@@ -25,6 +25,7 @@ pub(crate) struct ScriptProfile {
     pub is_heavy: bool,
     /// It uses keys that it doesn't name.
     pub finds_keys: bool,
+    pub writes: bool,
 }
 
 impl ScriptProfile {
@@ -33,6 +34,7 @@ impl ScriptProfile {
         takes: Duration::ZERO,
         is_heavy: true,
         finds_keys: true,
+        writes: true,
     };
 
     /// The profile of both, one after the other.
@@ -42,14 +44,36 @@ impl ScriptProfile {
             takes: self.takes + next.takes,
             is_heavy: self.is_heavy || next.is_heavy,
             finds_keys: self.finds_keys || next.finds_keys,
+            writes: self.writes || next.writes,
         }
     }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct ScriptProfiles {
-    /// With the number of runs for which the script still counts as heavy.
-    by_name: Mutex<BTreeMap<Vec<u8>, (ScriptProfile, u32)>>,
+    by_name: Mutex<BTreeMap<Vec<u8>, Known>>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    /// `None` if it has only run at other nodes.
+    last: Option<ScriptProfile>,
+    /// For how many runs it still counts as heavy, and as writing.
+    heavy: u32,
+    writing: u32,
+}
+
+impl Known {
+    fn profile(&self) -> ScriptProfile {
+        let here = self.last.map(|last| ScriptProfile {
+            is_heavy: self.heavy > 0,
+            ..last
+        });
+        ScriptProfile {
+            writes: self.writing > 0,
+            ..here.unwrap_or(ScriptProfile::UNKNOWN)
+        }
+    }
 }
 
 fn name(eval: &Eval) -> &[u8] {
@@ -64,18 +88,40 @@ impl ScriptProfiles {
         let each = commands.iter().map(|command| match command {
             Command::Eval(eval) => by_name
                 .get(name(eval))
-                .map_or(ScriptProfile::UNKNOWN, |(profile, _)| *profile),
+                .map_or(ScriptProfile::UNKNOWN, Known::profile),
             command => ScriptProfile {
                 takes: COMMAND * u32::try_from(command.keys()).unwrap_or(u32::MAX),
+                writes: command.is_write(),
                 ..ScriptProfile::default()
             },
         });
         each.fold(ScriptProfile::default(), ScriptProfile::and)
     }
 
-    /// Records a run of these commands. A script that was slow or heavy once counts as such for its next runs, too.
+    /// Records a run of these commands. A script that was slow or heavy once, or has written, counts as such for its next runs, too.
     pub(crate) fn note(&self, commands: &[Command], run: ScriptProfile) {
         let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
+        let after = |runs: u32, is_so: bool| {
+            if is_so {
+                STICKY_RUNS
+            } else {
+                runs.saturating_sub(1)
+            }
+        };
+        self.change(commands, |known| {
+            let takes = each.max(known.last.map_or(Duration::ZERO, |last| last.takes / 2));
+            known.last = Some(ScriptProfile { takes, ..run });
+            (known.heavy, known.writing) =
+                (after(known.heavy, run.is_heavy), after(known.writing, run.writes));
+        });
+    }
+
+    /// Records that the scripts among these commands have lately only read at another node.
+    pub(crate) fn note_read(&self, commands: &[Command]) {
+        self.change(commands, |known| known.writing = 0);
+    }
+
+    fn change(&self, commands: &[Command], change: impl Fn(&mut Known)) {
         let mut by_name = self.by_name.lock();
         for command in commands {
             let Command::Eval(eval) = command else { continue };
@@ -84,20 +130,9 @@ impl ScriptProfiles {
                 if SCRIPT_PROFILES_MAX.is_reached(by_name.len()) {
                     by_name.clear();
                 }
-                by_name.insert(name.to_vec(), (ScriptProfile::default(), 0));
+                by_name.insert(name.to_vec(), Known::default());
             }
-            if let Some((known, heavy)) = by_name.get_mut(name) {
-                *heavy = if run.is_heavy {
-                    HEAVY_RUNS
-                } else {
-                    heavy.saturating_sub(1)
-                };
-                *known = ScriptProfile {
-                    takes: each.max(known.takes / 2),
-                    is_heavy: *heavy > 0,
-                    finds_keys: run.finds_keys,
-                };
-            }
+            by_name.get_mut(name).into_iter().for_each(&change);
         }
     }
 }
@@ -120,9 +155,9 @@ mod tests {
             assert_eq!(profiles.of(&script), run(expected));
         }
         let both = [script[0].clone(), parsed("RENAME a b")];
-        assert_eq!(profiles.of(&both), run(2020));
+        assert_eq!(profiles.of(&both).takes, run(2020).takes);
         profiles.note(&script, ScriptProfile::UNKNOWN);
-        for _ in 0..HEAVY_RUNS {
+        for _ in 0..STICKY_RUNS {
             assert!(profiles.of(&script).is_heavy);
             profiles.note(&script, run(10));
         }

@@ -45,6 +45,8 @@ struct Inner {
     /// For runs on values that are here, and for those that wait for other nodes.
     slots: [Semaphore; 2],
     libraries: Mutex<Arc<Libraries>>,
+    /// Whether [`Scripts::stop`] was called.
+    is_stopped: AtomicBool,
 }
 
 /// Scripts or functions that run for one request or transaction.
@@ -58,6 +60,8 @@ struct Run {
     is_killed_if_slow: bool,
     /// The first function among them, if there is one.
     function: Option<Box<Eval>>,
+    /// The node that has forwarded it, if any.
+    gateway: Option<NodeId>,
 }
 
 impl Default for Inner {
@@ -68,6 +72,7 @@ impl Default for Inner {
             runs: AtomicU64::new(0),
             slots: std::array::from_fn(|_| Semaphore::new(SCRIPTS_RUNNING_MAX.get())),
             libraries: Mutex::default(),
+            is_stopped: AtomicBool::new(false),
         }
     }
 }
@@ -197,8 +202,8 @@ impl Scripts {
         slots.acquire().await.ok()
     }
 
-    /// Adds a run to the list. Its scripts are stopped together.
-    pub fn begin<'a>(&self, evals: impl IntoIterator<Item = &'a Eval>) -> Running {
+    /// Adds a run to the list. Its scripts are stopped together. Another `gateway` may have forwarded it.
+    pub fn begin<'a>(&self, evals: impl IntoIterator<Item = &'a Eval>, gateway: Option<NodeId>) -> Running {
         let number = self.inner.runs.fetch_add(1, Ordering::Relaxed);
         let stop = Arc::<AtomicBool>::default();
         let function = evals.into_iter().find(|eval| eval.function.is_some());
@@ -208,6 +213,7 @@ impl Scripts {
             is_alone: false,
             is_killed_if_slow: false,
             function: function.map(|eval| Box::new(eval.clone())),
+            gateway,
         };
         self.inner.running.lock().insert(number, run);
         Running {
@@ -218,11 +224,11 @@ impl Scripts {
     }
 
     /// Stops the scripts, or the functions, that run alone. If there are none, a slow one may just have begun, so it stops those of the
-    /// others that turn out to be slow. Returns how many it may stop.
-    #[must_use]
-    pub fn kill(&self, functions: bool) -> usize {
+    /// others that turn out to be slow. With a `gateway`, it stops only those that it has forwarded. Returns how many it may stop.
+    fn kill(&self, functions: bool, gateway: Option<NodeId>) -> usize {
         let mut running = self.inner.running.lock();
-        let is_meant = |run: &Run| run.function.is_some() == functions;
+        let is_meant =
+            |run: &Run| run.function.is_some() == functions && (gateway.is_none() || run.gateway == gateway);
         let any_alone = running.values().any(|run| is_meant(run) && run.is_alone);
         let meant = running
             .values_mut()
@@ -236,10 +242,15 @@ impl Scripts {
 
     /// Stops all running scripts and functions.
     pub fn stop(&self) {
+        self.inner.is_stopped.store(true, Ordering::Relaxed);
         let running = self.inner.running.lock();
         running
             .values()
             .for_each(|run| run.stop.store(true, Ordering::Relaxed));
+    }
+
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.inner.is_stopped.load(Ordering::Relaxed)
     }
 
     /// The function that has run here longest, and for how long.
@@ -273,6 +284,10 @@ impl Scripts {
                 PeerReply::Script(None)
             }
             ScriptRequest::Find(name) => PeerReply::Script(self.find(&name)),
+            ScriptRequest::Kill { functions, gateway } => {
+                self.kill(functions, Some(gateway));
+                PeerReply::Script(None)
+            }
             ScriptRequest::Forget => {
                 self.forget_all();
                 PeerReply::Script(None)
@@ -321,6 +336,15 @@ impl Scripts {
         router
             .ask_nodes(router.linked().into_iter().chain([router.me()]), &request, limit)
             .await;
+    }
+
+    /// As [`Scripts::kill`], also where this node has forwarded scripts to. Those are in its own list while it waits for them.
+    pub(crate) async fn kill_everywhere(&self, functions: bool, router: &Router) -> usize {
+        let (count, gateway) = (self.kill(functions, None), router.me());
+        if count > 0 {
+            ask_others(ScriptRequest::Kill { functions, gateway }, router).await;
+        }
+        count
     }
 
     /// Stores a script on this node and all linked ones. Returns its SHA-1, or `None` if there is no room for it.

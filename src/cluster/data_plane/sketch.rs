@@ -94,13 +94,6 @@ impl KeySketch {
         self.counters.retain(|counter| counter.uses > 0);
     }
 
-    /// Whether the key has a counter.
-    pub(crate) fn has(&self, key: &[u8]) -> bool {
-        self.counters
-            .iter()
-            .any(|counter| counter.key == key[..key.len().min(KEY_BYTES_MAX)])
-    }
-
     /// The number of recent events, and their keys.
     pub fn counted(&mut self, now: Instant) -> (u64, Vec<KeyUses>) {
         self.fade(now);

@@ -156,6 +156,11 @@ impl Node {
         self.scripts().load(body, self.router()).await
     }
 
+    /// As [`Scripts::kill_everywhere`].
+    pub async fn kill_scripts(&self, functions: bool) -> usize {
+        self.scripts().kill_everywhere(functions, self.router()).await
+    }
+
     /// As [`Scripts::find_anywhere`].
     pub async fn find_script(&self, name: &str) -> Option<Bytes> {
         self.scripts().find_anywhere(name, self.router()).await

@@ -13,14 +13,12 @@ use crate::control_plane::feeds::keeper::Keeper;
 use crate::control_plane::metadata::settings::ClusterSettings;
 use crate::control_plane::metadata::users::ClusterUsers;
 use crate::control_plane::placement::handover::Leaving;
-use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::executor::Executor;
 use crate::data_plane::executor::batches::attempt::Attempts;
 use crate::data_plane::executor::batches::forward::Forwarder;
 use crate::data_plane::executor::batches::reserving::Reservations;
 use crate::data_plane::executor::batches::schedule::Batches;
 use crate::data_plane::executor::batches::timing::Timing;
-use crate::data_plane::executor::batches::turns::GroupTurns;
 use crate::data_plane::executor::computed::fetcher::Fetcher;
 use crate::data_plane::executor::computed::functions::Functions;
 use crate::data_plane::executor::computed::runner::Runner;
@@ -29,6 +27,7 @@ use crate::data_plane::executor::conflicts::Conflicts;
 use crate::data_plane::executor::guests::Guests;
 use crate::data_plane::executor::interactive::Drafts;
 use crate::data_plane::executor::interactive::reads::DraftReads;
+use crate::data_plane::executor::losers::Losers;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::bundles::Bundles;
 use crate::data_plane::executor::shards::independent::Independent;
@@ -37,7 +36,6 @@ use crate::data_plane::executor::shards::reader::Reader;
 use crate::data_plane::executor::shards::records::Records;
 use crate::data_plane::executor::shards::settler::Settler;
 use crate::data_plane::executor::shards::writer::Writer;
-use crate::data_plane::executor::situation::LiveSituation;
 use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::executor::turns::KeyTurns;
 use crate::data_plane::executor::waiters::Waiters;
@@ -46,6 +44,7 @@ use crate::data_plane::numbered::outcome::OutcomeLookup;
 use crate::data_plane::numbered::questions::Questions;
 use crate::data_plane::numbered::sessions::ClientSessions;
 use crate::data_plane::profiles::ScriptProfiles;
+use crate::data_plane::remote::copies::Copies;
 use crate::rpc::router::Router;
 use quorate_config::Config;
 use quorate_raft::Groups;
@@ -89,7 +88,6 @@ impl Parts {
 pub(crate) struct Basics {
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
-    pub situation: Arc<LiveSituation>,
     pub waiters: Arc<Waiters>,
     pub reader: Arc<Reader>,
     pub settler: Arc<Settler>,
@@ -111,21 +109,13 @@ fn planner(wiring: &Wiring<'_>) -> Arc<Planner> {
     })
 }
 
-fn situation(wiring: &Wiring<'_>, planner: &Arc<Planner>) -> Arc<LiveSituation> {
-    let state = wiring.state;
-    Arc::new(LiveSituation {
-        contention: Arc::clone(&state.contention),
-        planner: Arc::clone(planner),
-    })
-}
-
 fn key_turns(wiring: &Wiring<'_>, planner: &Arc<Planner>) -> Arc<KeyTurns> {
     let Wiring { router, state, .. } = *wiring;
     Arc::new(KeyTurns {
         router: router.clone(),
         settings: state.settings.clone(),
         disputes: Arc::clone(&state.disputes),
-        overruns: Arc::default(),
+        losers: Losers::default(),
         planner: Arc::clone(planner),
         waiters: Arc::new(Waiters::new(router.clone(), wiring.boot, Arc::clone(planner))),
     })
@@ -155,7 +145,6 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
     let jobs = Arc::new(Jobs::new(wiring.config.threads_of(router.me()), linger));
     let planner = planner(wiring);
     let time = cluster_time(wiring, &planner);
-    let situation = situation(wiring, &planner);
     let bundles = bundles(wiring, &time);
     let reader = Arc::new(Reader {
         router: router.clone(),
@@ -177,13 +166,13 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
     let records = Arc::new(Records {
         router: router.clone(),
         planner: Arc::clone(&planner),
+        time: Arc::clone(&time),
         settler: Arc::clone(&settler),
         writer: Arc::clone(&writer),
     });
     let plans = Arc::new(Plans {
         time: Arc::clone(&time),
         planner: Arc::clone(&planner),
-        situation: Arc::clone(&situation),
         reader: Arc::clone(&reader),
         writer: Arc::clone(&writer),
         records: Arc::clone(&records),
@@ -207,7 +196,6 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
         key_turns,
         planner,
         time,
-        situation,
         reader,
         settler,
         writer,
@@ -241,12 +229,11 @@ fn computing(wiring: &Wiring<'_>, basics: &Basics) -> Computing {
     });
     let fetcher = Arc::new(Fetcher {
         router: router.clone(),
-        contention: Arc::clone(&state.contention),
         planner: Arc::clone(&basics.planner),
         time: Arc::clone(&basics.time),
         reader: Arc::clone(&basics.reader),
         recent: Arc::default(),
-        lagging: Contention::default(),
+        disputes: Arc::clone(&state.disputes),
     });
     let surroundings = Arc::new(Surroundings {
         router: router.clone(),
@@ -254,6 +241,7 @@ fn computing(wiring: &Wiring<'_>, basics: &Basics) -> Computing {
         planner: Arc::clone(&basics.planner),
         time: Arc::clone(&basics.time),
         fetcher: Arc::clone(&fetcher),
+        copies: Copies::default(),
         server_commands: OnceLock::new(),
     });
     let runner = Arc::new(Runner {
@@ -287,16 +275,6 @@ pub(crate) struct Batching {
 
 fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<Attempts> {
     let Wiring { router, state, .. } = *wiring;
-    let turns = Arc::new(GroupTurns {
-        key_turns: Arc::clone(&basics.key_turns),
-        router: router.clone(),
-        settings: state.settings.clone(),
-        contention: Arc::clone(&state.contention),
-        planner: Arc::clone(&basics.planner),
-        conflicts: Arc::clone(&basics.conflicts),
-        fetcher: Arc::clone(&computing.fetcher),
-        waiters: Arc::clone(&basics.waiters),
-    });
     let reservations = Arc::new(Reservations {
         router: router.clone(),
         planner: Arc::clone(&basics.planner),
@@ -307,7 +285,6 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
     Arc::new(Attempts {
         router: router.clone(),
         memory: state.memory.clone(),
-        contention: Arc::clone(&state.contention),
         planner: Arc::clone(&basics.planner),
         time: Arc::clone(&basics.time),
         writer: Arc::clone(&basics.writer),
@@ -315,7 +292,7 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
         plans: Arc::clone(&basics.plans),
         fetcher: Arc::clone(&computing.fetcher),
         runner: Arc::clone(&computing.runner),
-        turns,
+        conflicts: Arc::clone(&basics.conflicts),
         key_turns: Arc::clone(&basics.key_turns),
         reservations,
         timing,
@@ -335,8 +312,9 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         attempts: attempts(wiring, basics, computing),
     });
     let forwarder = Arc::new(Forwarder {
+        settings: state.settings.clone(),
+        profiles: Arc::clone(&computing.profiles),
         router: router.clone(),
-        contention: Arc::clone(&state.contention),
         jobs: Arc::clone(&basics.jobs),
         planner: Arc::clone(&basics.planner),
         writer: Arc::clone(&basics.writer),
@@ -346,7 +324,6 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         key_turns: Arc::clone(&basics.key_turns),
         conflicts: Arc::clone(&basics.conflicts),
         planner: Arc::clone(&basics.planner),
-        situation: Arc::clone(&basics.situation),
         records: Arc::clone(&basics.records),
         plans: Arc::clone(&basics.plans),
         batches: Arc::clone(&batches),
@@ -363,7 +340,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         reads: DraftReads {
             planner: Arc::clone(&basics.planner),
             time: Arc::clone(&basics.time),
-            reader: Arc::clone(&basics.reader),
+            conflicts: Arc::clone(&basics.conflicts),
             plans: Arc::clone(&basics.plans),
             fetcher: Arc::clone(&computing.fetcher),
         },

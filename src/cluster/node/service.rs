@@ -29,7 +29,7 @@ use quorate_machine::{ClusterState, Machine, Member, Rules, Seen, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
 use quorate_ring::relief::Load;
 use quorate_ring::sharding::Capacity;
-use quorate_txn::{Forwarded, Txn};
+use quorate_txn::Txn;
 
 /// How long a shard waits for changes that a merger has asked for. Less than the router's time for one try.
 const CAPTURED_WAIT: Duration = Duration::from_secs(1);
@@ -62,10 +62,7 @@ impl Service for NodeState {
                 PeerReply::Set
             }),
             PeerRequest::Memory(request) => done(self.memory.answer(router.group(id).as_ref(), request)),
-            PeerRequest::Contended(keys) => {
-                self.contention.note(&keys);
-                done(PeerReply::Set)
-            }
+            PeerRequest::Contended(_) => done(PeerReply::Set),
             PeerRequest::Disputed(keys) => {
                 self.disputes.renew(keys);
                 done(PeerReply::Set)
@@ -91,12 +88,10 @@ impl Service for NodeState {
             PeerRequest::Copy(request) => Box::pin(self.copies.answer(router, id, request)),
             PeerRequest::Remote(request) => Box::pin(self.pins.answer(router, id, *request)),
             PeerRequest::Activity(request) => Box::pin(self.activity.answer(router, id, request)),
-            PeerRequest::Visit(visit) => match self.guests.get().and_then(Weak::upgrade) {
-                Some(guests) => Box::pin(guests.host(*visit).map(PeerReply::Visited)),
-                None => done(PeerReply::Visited(Visited::Ended(
-                    Forwarded::Returned,
-                    Vec::new(),
-                ))),
+            PeerRequest::Visit(_) => done(PeerReply::Visited(Visited::RETURNED)),
+            PeerRequest::Job(visit, transactions) => match self.guests.get().and_then(Weak::upgrade) {
+                Some(guests) => Box::pin(guests.host(id, *visit, transactions).map(PeerReply::Visited)),
+                None => done(PeerReply::Visited(Visited::RETURNED)),
             },
             request => match (self.known(router, &request), router.group(id)) {
                 (Some(reply), _) => done(reply),

@@ -23,10 +23,9 @@ use crate::control_plane::monitors::standby::KnownMark;
 use crate::control_plane::placement::replica_mover::Progress;
 use crate::control_plane::sentinel::HostMasters;
 use crate::data_plane::blocking::blocked_clients::BlockedClients;
-use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::blocking::deliveries::Deliveries;
-use crate::data_plane::blocking::disputes::Disputes;
 use crate::data_plane::commit::drivers::Drivers;
+use crate::data_plane::disputes::Disputes;
 use crate::data_plane::executor::guests::Guests;
 use crate::data_plane::memory::Memory;
 use crate::data_plane::pubsub::events::{self, Missed};
@@ -82,8 +81,6 @@ pub(crate) struct NodeState {
     pub blocked_clients: BlockedClients,
     /// Loans whose confirmations may not be logged yet.
     pub deliveries: Deliveries,
-    /// Keys on which transactions of several gateways have failed.
-    pub contention: Arc<Contention>,
     /// Keys on which transactions take turns.
     pub disputes: Arc<Disputes>,
     /// Runs the jobs of other gateways. Set when the node has started. Weak, because it holds the router, which holds this state.
@@ -180,7 +177,6 @@ impl NodeState {
             unread_replies: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
             deliveries: Deliveries::default(),
-            contention: Arc::default(),
             disputes: Arc::default(),
             guests: Arc::default(),
             numbering: Numbering::new(me),

@@ -18,7 +18,6 @@ use quorate_base::{AttemptId, GroupId, NodeId, codec, gateway_of};
 use quorate_host::elsewhere;
 use quorate_machine::{Body, Command, Rank, Request, Response, Touches, in_commit_order};
 use quorate_raft::{Applied, Group, GroupError, Responder, SlowSteps, WeakGroup};
-use quorate_txn::Forwarded;
 
 impl Router {
     /// Answers a request to group `id`. Most requests are for the leader; other replicas answer
@@ -110,7 +109,7 @@ impl Router {
         {
             // It may have waited in the socket for long. The sender repeats it if its client is still there.
             let again = match ask {
-                PeerRequest::Visit(_) => PeerReply::Visited(Visited::Ended(Forwarded::Returned, Vec::new())),
+                PeerRequest::Job(..) => PeerReply::Visited(Visited::RETURNED),
                 _ => PeerReply::Failed(Failure::Busy),
             };
             return respond(&responder, again);

@@ -30,7 +30,7 @@ use quorate_raft::{DiskLevel, GroupError, SlowStep};
 use quorate_ring::recovery::LastEntries;
 use quorate_ring::relief::Load;
 use quorate_ring::sharding::Capacity;
-use quorate_txn::{Answer, Forwarded, Outcome, Txn};
+use quorate_txn::{Answer, Forwarded, Outcome, Transaction, Txn};
 
 /// A request to a node, mostly to the leader of a group. Each may be sent again without harm.
 ///
@@ -98,7 +98,7 @@ pub enum PeerRequest {
         keys: Option<Vec<Bytes>>,
         ms: u64,
     },
-    /// Any node: transactions of several gateways keep failing on these keys, and have to take turns.
+    /// Only nodes of 0.4.0 send it, and it is ignored.
     Contended(Vec<Bytes>),
     /// Any node: which program it runs.
     Release,
@@ -154,7 +154,7 @@ pub enum PeerRequest {
     Holdings,
     /// As `Begin`, with the transaction's members.
     BeginBatch(Box<Txn>, Vec<Member>),
-    /// Any node: run this job with the others on its keys.
+    /// Only nodes of 0.4.0 send it, and they get the job back.
     Visit(Box<Visit>),
     Unused44,
     /// Shard: as [`Read::Captured`], but waits a while for records, and may be outdated.
@@ -211,6 +211,8 @@ pub enum PeerRequest {
     Loans(BTreeSet<u64>),
     /// A large value that stays at the node while a transaction of the sender uses it.
     Remote(Box<RemoteRequest>),
+    /// Shard: run this job. With the transactions of a pipeline.
+    Job(Box<Visit>, Vec<Transaction>),
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -232,6 +234,8 @@ impl PeerRequest {
             | PeerRequest::LastEntries
             | PeerRequest::Delivered { .. }
             | PeerRequest::Loans(_)
+            | PeerRequest::Job(..)
+            | PeerRequest::Script(ScriptRequest::Kill { .. })
             | PeerRequest::Remote(_) => 21,
             _ => 20,
         }
@@ -251,10 +255,10 @@ impl PeerRequest {
 
     /// Whether the request may take its group's connection to a peer, and so overtake others. These requests make up the load.
     pub(crate) fn may_be_reordered(&self) -> bool {
-        use PeerRequest::{Begin, BeginBatch, Bundle, Propose, Read, Remote, Visit};
+        use PeerRequest::{Begin, BeginBatch, Bundle, Job, Propose, Read, Remote};
         matches!(
             self,
-            Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Visit(_) | Bundle(_) | Remote(_)
+            Propose(_) | Read(_) | Begin(_) | BeginBatch(..) | Job(..) | Bundle(_) | Remote(_)
         )
     }
 
@@ -270,7 +274,7 @@ impl PeerRequest {
                     | Body::Settings(_)
                     | Body::Map(_)
             ),
-            PeerRequest::Begin(_) | PeerRequest::BeginBatch(..) | PeerRequest::Visit(_) => true,
+            PeerRequest::Begin(_) | PeerRequest::BeginBatch(..) | PeerRequest::Job(..) => true,
             PeerRequest::Bundle(all) => all.iter().any(|one| matches!(one, Bundled::Write(_))),
             _ => false,
         }
@@ -281,7 +285,7 @@ impl PeerRequest {
     pub fn weight(&self) -> usize {
         match self {
             PeerRequest::Propose(request) => request.weight(),
-            PeerRequest::Visit(visit) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
+            PeerRequest::Job(visit, _) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
             PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
                 let commands = txn.parts.iter().flat_map(|part| &*part.commands);
                 commands.map(Command::weight).sum()
@@ -410,9 +414,9 @@ impl PeerReply {
     pub fn weight(&self) -> usize {
         match self {
             PeerReply::Response(Response::Replies(replies))
-            | PeerReply::Visited(Visited::Ended(Forwarded::Ended(Outcome::Replies(replies)), _)) => {
-                replies.iter().map(Reply::weight).sum()
-            }
+            | PeerReply::Visited(
+                Visited::Ended(Forwarded::Ended(Outcome::Replies(replies)), _) | Visited::Read(replies, _),
+            ) => replies.iter().map(Reply::weight).sum(),
             PeerReply::Seen(seen) => weight_of(seen),
             PeerReply::Remote(reply) => reply.weight(),
             PeerReply::Bundled(all) => all.iter().map(|(_, reply)| reply.weight()).sum(),
@@ -614,6 +618,42 @@ mod tests {
         }
         let reply = PeerReply::Remote(Box::new(RemoteReply::Gone));
         assert_eq!(codec::encode(&reply).expect("it can be encoded"), [58, 4]);
+    }
+
+    #[test]
+    fn messages_about_forwarded_jobs_keep_their_bytes() {
+        let number = quorate_txn::Number {
+            id: RequestId { session: 1, seq: 2 },
+            below: 3,
+            coordinator: GroupId::Coordinator(4),
+            may_have_copies: false,
+        };
+        let visit = Box::new(Visit {
+            gateway: 5,
+            commands: Vec::new(),
+            conditions: Vec::new(),
+            strict: true,
+            never_waits: false,
+            is_pipeline: true,
+            keys: Vec::new(),
+            seed: 6,
+            number,
+            user: None,
+        });
+        let (functions, gateway, commands, is_strict) = (true, 2, 7..8, true);
+        for (ask, bytes) in [
+            (
+                PeerRequest::Script(ScriptRequest::Kill { functions, gateway }),
+                &[11, 5, 1, 2][..],
+            ),
+            (
+                PeerRequest::Job(visit, vec![Transaction { commands, is_strict }]),
+                &[67, 5, 0, 0, 1, 0, 1, 0, 6, 1, 2, 3, 0, 4, 0, 0, 1, 7, 8, 1],
+            ),
+        ] {
+            assert_eq!(codec::encode(&ask).expect("it can be encoded"), bytes);
+            assert_eq!(ask.since(), 21);
+        }
     }
 
     #[test]

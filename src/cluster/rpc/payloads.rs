@@ -377,6 +377,11 @@ pub enum ScriptRequest {
     EndCalls,
     /// Return the names of the scripts that came with `SCRIPT LOAD`.
     Loaded,
+    /// Stop the slow scripts, or functions, that this gateway has forwarded.
+    Kill {
+        functions: bool,
+        gateway: NodeId,
+    },
 }
 
 /// Requests of a gateway to a source.

@@ -139,12 +139,17 @@ impl Router {
         local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
-    /// Which coordinator should run a transaction over `shards`. See [`nearest`].
-    pub(crate) fn nearest_coordinator(&self, shards: impl Iterator<Item = u16>, pick: usize) -> u16 {
+    /// Which coordinator should run a transaction over `shards` for the node `sender`. See [`nearest`].
+    pub(crate) fn nearest_coordinator(
+        &self,
+        shards: impl Iterator<Item = u16>,
+        sender: NodeId,
+        pick: usize,
+    ) -> u16 {
         let count = self.inner.map.get().coordinators();
         let coordinators: SmallVec<_, 8> = (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
         let shards: SmallVec<_, 8> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
-        u16::try_from(nearest(&coordinators, &shards, self.inner.me, pick)).unwrap_or(0)
+        u16::try_from(nearest(&coordinators, &shards, sender, pick)).unwrap_or(0)
     }
 
     /// The leader, or for a read the follower on this node, if that is probably up to date and so answers sooner.

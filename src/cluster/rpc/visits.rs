@@ -1,10 +1,10 @@
-//! A job that a gateway forwards to the home of its keys, and the answer. `executor/batches/forward.rs` has the protocol.
+//! A job that a gateway forwards to the leader of its keys, and the answer. `executor/batches/forward.rs` has the protocol.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::sent::Sent;
-use quorate_base::NodeId;
+use quorate_base::{NodeId, Reply};
 use quorate_machine::{Command, Condition};
 use quorate_txn::{Forwarded, Number};
 
@@ -28,8 +28,14 @@ pub struct Visit {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Visited {
-    /// With what the home has sent to groups for the job, for the slow log.
+    /// With what the leader has sent to groups for the job, for the slow log.
     Ended(Forwarded, Vec<Sent>),
-    /// Nothing was run, because the home lacks the text of a script.
+    /// Nothing was run, because the leader lacks the text of a script.
     NeedsScripts,
+    /// As `Ended`, for a job whose scripts have lately only read.
+    Read(Vec<Reply>, Vec<Sent>),
+}
+
+impl Visited {
+    pub(crate) const RETURNED: Visited = Visited::Ended(Forwarded::Returned, Vec::new());
 }

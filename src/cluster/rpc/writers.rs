@@ -64,6 +64,16 @@ impl Writers {
         }
     }
 
+    /// Credits so many of the commands that this node, `me`, has just written to the gateway that has forwarded their jobs.
+    pub(crate) fn credit(&self, group: GroupId, me: NodeId, gateway: NodeId, commands: u64) {
+        if let Some(by) = self.counts.of(group.number()).by.get_mut(&group) {
+            let own = by.entry(me).or_default();
+            let commands = commands.min(*own);
+            *own -= commands;
+            *by.entry(gateway).or_default() += commands;
+        }
+    }
+
     /// Counts the commands of a write that this node sends to `group` for its clients.
     pub(crate) fn note_sent(&self, group: GroupId, commands: usize) {
         *self.counts.of(group.number()).sent.entry(group).or_default() += commands as u64;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::exec::execute;
 use super::run::{Running, STEPS_MAX};
-use super::{Item, Number, only};
+use super::{Item, only};
 use quorate_base::{Error, Mutant, Reply, mutant};
-use quorate_cluster::{Execution, Outcome, Transaction};
+use quorate_cluster::{ClientsNumber, Execution, Outcome, Transaction};
 use quorate_machine::commands::Sharing;
 use quorate_machine::{Command, Touches};
 
@@ -102,7 +102,7 @@ impl Running<'_> {
     }
 
     /// Runs all items as one request with a client's number. If one is refused, none runs: the number would stand for only a part of them.
-    pub(super) async fn run_once(&mut self, number: Number) {
+    pub(super) async fn run_once(&mut self, number: ClientsNumber) {
         let places: Vec<usize> = (self.at..self.items.len())
             .filter(|&at| !matches!(self.items[at], Item::Ready(_) | Item::Refused(_)))
             .collect();
@@ -110,10 +110,9 @@ impl Running<'_> {
         let apart = || Error::Invalid("the commands can't run together".into());
         // Not marked as a pipeline: that may run only its first commands, and a retry under the same number couldn't tell how many.
         let request = Execution {
-            id: Some(number).filter(|_| !mutant::is(Mutant::StepsUnnumbered)),
             is_step: true,
             commands: self.request_for(&places).commands,
-            ..Execution::default()
+            ..Execution::under(Some(number).filter(|_| !mutant::is(Mutant::StepsUnnumbered)))
         };
         let count = request.commands.len();
         let outcome = match self.order.error.clone() {

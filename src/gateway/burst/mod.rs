@@ -30,19 +30,16 @@ pub(crate) use self::run::run;
 use crate::connections::tracking_options::ToRemember;
 use crate::observe::audit::Pending;
 use crate::observe::stats::StatsSlot;
-use quorate_base::{Reply, RequestId, Result};
-use quorate_cluster::{Context, Node, Outcome};
+use quorate_base::{Reply, Result};
+use quorate_cluster::{ClientsNumber, Context, Node, Outcome};
 use quorate_machine::{ChannelMessage, Command, Touches};
-
-/// A client's number (idempotency key) for a request, and the smallest number whose reply the client may still ask for.
-pub(crate) type Number = (RequestId, u64);
 
 /// A command to run, or a reply that is known already, such as a parse error.
 #[derive(Debug)]
 pub(crate) enum Item {
     Run(Command),
     /// A command that is executed only once, however often the client sends it.
-    Numbered(Command, Number),
+    Numbered(Command, ClientsNumber),
     /// A command on all keys that reads only these shards.
     OnShards(Command, Vec<u16>),
     /// A transaction without conditions or a number.

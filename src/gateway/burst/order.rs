@@ -19,7 +19,7 @@ pub(crate) struct Order {
     /// The shards of the commands that have failed. `None` stands for all.
     failed: BTreeSet<Option<u16>>,
     /// Makes the next burst one request with this number (`session/steps/`).
-    pub number: Option<super::Number>,
+    pub number: Option<quorate_cluster::ClientsNumber>,
     /// The first error of the cluster since this was last cleared. It can't be read from the replies, since a script can return any text.
     pub error: Option<Error>,
 }

@@ -255,8 +255,7 @@ impl Running<'_> {
                         self.context,
                         Execution {
                             commands: vec![command],
-                            id: Some(number),
-                            ..Execution::default()
+                            ..Execution::under(Some(number))
                         },
                     ));
                 }

@@ -40,7 +40,7 @@ pub(crate) async fn function(node: &Node, context: &Context, args: &[Bytes], is_
         "restore" => restore(node, context, args, is_repeated).await,
         "flush" => flush(node, context, args).await,
         "stats" => stats(node).await,
-        "kill" => Ok(match node.scripts().kill(true) {
+        "kill" => Ok(match node.kill_scripts(true).await {
             0 => Reply::err("NOTBUSY No scripts in execution right now."),
             _ => Reply::ok(),
         }),

@@ -141,7 +141,7 @@ pub(crate) async fn script(node: &Node, args: &[Bytes]) -> Reply {
             Reply::ok()
         }
         (b"flush", [_]) => Reply::err("ERR SCRIPT FLUSH only support SYNC|ASYNC option"),
-        (b"kill", []) => match node.scripts().kill(false) {
+        (b"kill", []) => match node.kill_scripts(false).await {
             0 => Reply::err("NOTBUSY No scripts in execution right now."),
             _ => Reply::ok(),
         },

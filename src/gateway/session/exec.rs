@@ -25,7 +25,7 @@ use quorate_base::{Mutant, Reply, mutant};
 use quorate_cluster::{Execution, Outcome};
 use quorate_machine::commands::{Spec, find};
 use quorate_machine::gateway_commands::Effect;
-use quorate_machine::{ChannelMessage, Command};
+use quorate_machine::{ChannelMessage, Command, Condition};
 
 /// Queued commands with their names.
 type Queue = Vec<(&'static str, Queued)>;
@@ -35,8 +35,18 @@ type Later = Vec<(usize, &'static str, Vec<Bytes>)>;
 
 impl Session {
     pub(super) async fn exec(&mut self, args: &[Bytes]) -> Reply {
-        let mut turn = self.transaction.take_turn(&self.context, &self.node).await;
-        let id = self.transaction.take_number();
+        let given = self.conditions_of(args);
+        let compared: Vec<Bytes> = given
+            .iter()
+            .flatten()
+            .filter_map(Condition::compared_key)
+            .cloned()
+            .collect();
+        let mut turn = self
+            .transaction
+            .take_turn(&self.context, &self.node, &compared)
+            .await;
+        let number = self.transaction.take_number();
         let Some((mut multi, mut conditions, refused)) = self.transaction.end() else {
             return Reply::err("ERR EXEC without MULTI");
         };
@@ -51,8 +61,8 @@ impl Session {
         if let Some(reply) = refused.filter(|_| !mutant::is(Mutant::RefusedWatchForgotten)) {
             return reply;
         }
-        let has_watched = !conditions.is_empty();
-        match self.conditions_of(args) {
+        let has_read = !conditions.is_empty() || !compared.is_empty();
+        match given {
             Ok(given) => conditions.extend(given),
             Err(reply) => return discarded(&reply),
         }
@@ -63,18 +73,19 @@ impl Session {
         }
         let request = Execution {
             conditions,
-            id,
             has_turn: turn.is_some(),
-            ..Execution::default()
+            losses: self.transaction.watching().losses(),
+            ..Execution::under(number)
         };
         let reply = match self.permit_queue(&mut multi) {
             Ok(()) => self.run_queue(&mut multi, request).await,
             Err(reply) => reply,
         };
-        self.transaction
-            .note_exec(has_watched && reply == Reply::NilArray);
-        if let Some(turn) = turn.filter(|_| matches!(reply, Reply::Array(_))) {
-            self.node.key_turns().end_committed(turn);
+        self.transaction.note_exec(has_read && reply == Reply::NilArray);
+        match (turn, &reply) {
+            (Some(turn), Reply::Array(_)) => self.node.key_turns().end_committed(turn),
+            (Some(turn), Reply::NilArray) => self.transaction.watching().keep_for_retry(turn),
+            _ => {}
         }
         for entry in audited {
             entry.log(&reply);

@@ -20,9 +20,9 @@ use crate::catalogue::table::{self, GatewayCommand};
 use crate::commands::scripts;
 use crate::connections::tracking_options::ToRemember;
 use quorate_base::database::shown;
-use quorate_base::limits::TXN_MEMORY_BYTES_MAX;
+use quorate_base::limits::{LARGE_BYTES, TXN_MEMORY_BYTES_MAX};
 use quorate_base::{Error, Mutant, Reply, RequestId, mutant};
-use quorate_cluster::{Failure, RequestOutcome};
+use quorate_cluster::{ClientsNumber, Failure, RequestOutcome};
 use quorate_config::Setting;
 use quorate_machine::ChannelMessage;
 use quorate_machine::commands::{self, Spec};
@@ -107,12 +107,16 @@ impl Session {
             ));
         }
         scripts::look_up(&self.node, spec, args).await;
-        let command = match self.parse(spec, args) {
+        let mut command = match self.parse(spec, args) {
             Ok(command) if command.waits().is_some() => return Err(not_allowed("a blocking command")),
             Ok(command) => command,
             Err(reply) if burst::is_failure(&reply) => return Err(reply),
             Err(reply) => return Ok(reply),
         };
+        // The draft keeps its key, which as a slice would keep all that was read with it.
+        if command.weight() <= LARGE_BYTES {
+            command.detach();
+        }
         self.shared.hot_keys.look_at(slice::from_ref(&command));
         let (drafts, watching) = (self.node.drafts(), self.transaction.watching());
         let ran = drafts
@@ -168,7 +172,7 @@ impl Session {
                 "ERR a transaction may have {TXN_MEMORY_BYTES_MAX} bytes of values and writes after BEGIN"
             )));
         }
-        if let Err(full) = self.shared.large.fit(&mut work.room, bytes) {
+        if let Err(full) = self.shared.large.fit(&mut work.room, work.draft.memory()) {
             return self.fail_begun(full);
         }
         if let Some(begun) = self.transaction.begun_mut() {
@@ -214,10 +218,13 @@ impl Session {
         }
         let reply = match (begun.take(), id) {
             (Some(work), _) => self.commit_work(work, id).await,
-            (None, Some((id, _))) if begun.is_lost() && !mutant::is(Mutant::LostCommitUnasked) => self
-                .earlier_commit(id)
-                .await
-                .unwrap_or_else(|| begun.refusal(true)),
+            (None, Some(ClientsNumber { id, .. }))
+                if begun.is_lost() && !mutant::is(Mutant::LostCommitUnasked) =>
+            {
+                self.earlier_commit(id)
+                    .await
+                    .unwrap_or_else(|| begun.refusal(true))
+            }
             (None, _) => begun.refusal(true),
         };
         if reply.is_error() {
@@ -227,7 +234,7 @@ impl Session {
         reply
     }
 
-    async fn commit_work(&mut self, work: Work, id: Option<(RequestId, u64)>) -> Reply {
+    async fn commit_work(&mut self, work: Work, id: Option<ClientsNumber>) -> Reply {
         let Work { draft, room: _room } = work;
         self.context.tracking = self.tracker.asker(&ToRemember::default()).await;
         let (drafts, watching) = (self.node.drafts(), self.transaction.watching());

@@ -5,7 +5,7 @@ use bytes::Bytes;
 
 use crate::access::accounts::Login;
 use quorate_base::{Reply, RequestId, gateway_of};
-use quorate_cluster::Node;
+use quorate_cluster::{ClientsNumber, Node, Sending};
 
 /// Words of `QUORATE CALL session seq below` before the command.
 pub(super) const WORDS: usize = 5;
@@ -29,18 +29,21 @@ pub(super) fn is_once(request: &[Bytes]) -> bool {
     is(request, 0, b"quorate") && is(request, 1, b"once")
 }
 
-/// Parses `session seq below`.
+/// Parses `session seq below`. A `+` before the session says that all copies of a request have the same commands, and that the first one has
+/// a `+` before its number. Nodes of 0.4.0 take both for signs.
 ///
 /// # Errors
 /// The reply, if the numbers are wrong or the session isn't a client's.
-pub(super) fn clients_number(
-    node: &Node,
-    subcommand: &str,
-    args: &[Bytes],
-) -> Result<(RequestId, u64), Reply> {
+pub(super) fn clients_number(node: &Node, subcommand: &str, args: &[Bytes]) -> Result<ClientsNumber, Reply> {
     let text = |at: usize| args.get(at).and_then(|arg| std::str::from_utf8(arg).ok());
     let number = |at: usize| text(at)?.parse::<u64>().ok();
     let session = text(0).and_then(|session| u128::from_str_radix(session, 16).ok());
+    let is_marked = |at: usize| args.get(at).is_some_and(|arg| arg.starts_with(b"+"));
+    let sending = match (is_marked(0), is_marked(1)) {
+        (false, _) => Sending::Unmarked,
+        (true, true) => Sending::First,
+        (true, false) => Sending::Repeat,
+    };
     match (session, number(1), number(2)) {
         // The id of a gateway's request names the only group that can have executed it, which isn't true of clients' requests.
         (Some(session), ..) if gateway_of(session).is_some_and(|(id, _)| node.planner().has_had(id)) => {
@@ -48,7 +51,10 @@ pub(super) fn clients_number(
                 "ERR {subcommand} needs another session: this one belongs to a gateway"
             )))
         }
-        (Some(session), Some(seq), Some(below)) if below <= seq => Ok((RequestId { session, seq }, below)),
+        (Some(session), Some(seq), Some(below)) if below <= seq => {
+            let id = RequestId { session, seq };
+            Ok(ClientsNumber { id, below, sending })
+        }
         _ => Err(Reply::err(format!("ERR {subcommand} {WRONG_NUMBER}"))),
     }
 }
@@ -62,10 +68,11 @@ pub(super) async fn users_number(
     login: &Login,
     subcommand: &str,
     args: &[Bytes],
-) -> Result<(RequestId, u64), Reply> {
-    let (named, below) = clients_number(node, subcommand, args)?;
-    let id = node.sessions().admit(named, login.session_owner()).await;
-    Ok((id.map_err(|error| Reply::err(error.to_string()))?, below))
+) -> Result<ClientsNumber, Reply> {
+    let named = clients_number(node, subcommand, args)?;
+    let id = node.sessions().admit(named.id, login.session_owner()).await;
+    let id = id.map_err(|error| Reply::err(error.to_string()))?;
+    Ok(ClientsNumber { id, ..named })
 }
 
 #[cfg(test)]

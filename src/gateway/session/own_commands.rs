@@ -204,6 +204,7 @@ pub(super) async fn sentinel(session: &mut Session, call: Call<'_>) -> Reply {
 
 pub(super) async fn feed(session: &mut Session, call: Call<'_>) -> Reply {
     let (database, number) = (session.state.database, session.transaction.take_number());
+    let number = number.map(|number| (number.id, number.below));
     commands::feeds::feed(&session.node, &session.context, database, number, call.args).await
 }
 

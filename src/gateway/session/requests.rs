@@ -386,8 +386,7 @@ impl Session {
         burst::note_writes(&self.node, std::slice::from_ref(&command), &mut self.wrote);
         let execution = Execution {
             commands: vec![command],
-            id: self.transaction.take_number(),
-            ..Execution::default()
+            ..Execution::under(self.transaction.take_number())
         };
         let outcome = self.node.execute(&self.context, execution).await;
         self.context.end_tracking().await;

@@ -9,10 +9,10 @@ use super::begun::Begun;
 use super::multi::Multi;
 use super::numbered;
 use crate::catalogue::table;
+use quorate_base::Reply;
 use quorate_base::database::key_in;
 use quorate_base::limits::{KEY_BYTES_MAX, WATCHED_BYTES_MAX, WATCHED_KEYS_MAX};
-use quorate_base::{Reply, RequestId};
-use quorate_cluster::{Context, Node, Turn, Watching};
+use quorate_cluster::{ClientsNumber, Context, Node, Turn, Watching};
 use quorate_machine::{Condition, commands};
 
 /// The versions of the watched keys.
@@ -47,7 +47,7 @@ pub(super) struct Transaction {
     /// The reply to the next `EXEC`, since a `WATCH` has failed.
     refused_watch: Option<Reply>,
     /// The client's number for its next write.
-    number: Option<(RequestId, u64)>,
+    number: Option<ClientsNumber>,
 }
 
 impl Transaction {
@@ -127,10 +127,18 @@ impl Transaction {
         self.multi = None;
     }
 
-    /// The turn on the watched keys, for the `EXEC` of an open transaction.
-    pub(super) async fn take_turn(&mut self, context: &Context, node: &Node) -> Option<Turn> {
+    /// The turn for the `EXEC` of an open transaction: on the watched keys, or else on those that it `compares`.
+    pub(super) async fn take_turn(
+        &mut self,
+        context: &Context,
+        node: &Node,
+        compares: &[Bytes],
+    ) -> Option<Turn> {
         self.multi.as_ref()?;
-        self.watching.end(node.key_turns(), context).await
+        if compares.is_empty() || self.has_watched() {
+            return self.watching.end(node.key_turns(), context).await;
+        }
+        Box::pin(self.watching.wait_to_compare(node.key_turns(), context, compares)).await
     }
 
     pub(super) fn note_exec(&mut self, has_lost: bool) {
@@ -154,15 +162,15 @@ impl Transaction {
         ))
     }
 
-    pub(super) fn number(&self) -> Option<(RequestId, u64)> {
+    pub(super) fn number(&self) -> Option<ClientsNumber> {
         self.number
     }
 
-    pub(super) fn set_number(&mut self, number: Option<(RequestId, u64)>) {
+    pub(super) fn set_number(&mut self, number: Option<ClientsNumber>) {
         self.number = number;
     }
 
-    pub(super) fn take_number(&mut self) -> Option<(RequestId, u64)> {
+    pub(super) fn take_number(&mut self) -> Option<ClientsNumber> {
         self.number.take()
     }
 
@@ -209,7 +217,7 @@ impl Transaction {
         let turn = self.watching.wait(node.key_turns(), context, &keys).await;
         match node.versions(context, &keys, true).await {
             Ok(conditions) => {
-                self.watching.keep(node.key_turns(), turn, &conditions);
+                self.watching.keep(node.key_turns(), turn);
                 self.watched.add(conditions);
                 Reply::ok()
             }

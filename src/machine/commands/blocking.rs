@@ -86,8 +86,8 @@ pub enum Need {
     After(Id),
     /// A stream with entries that were not delivered to this group.
     Undelivered(Bytes),
-    /// Nothing in particular: commands with this need take turns. Transactions on a contended key use it.
-    Turn,
+    /// A placeholder. Gateways of 0.4.0 send it for a turn, and are answered at once.
+    Unused,
     /// A stream with entries that were not delivered to this group, or that were delivered at least `min_idle` ago and are still pending.
     Claimable {
         group: Bytes,
@@ -130,7 +130,7 @@ impl Need {
     #[must_use]
     pub(crate) fn served_by(&self, value: Option<ValueRef<'_>>, now: Millis) -> usize {
         match self {
-            Need::Turn => 1,
+            Need::Unused => usize::MAX,
             Need::Lock(_) => usize::from(value.is_none()),
             Need::List | Need::SortedSet => value.filter(|value| self.suits(*value)).map_or(0, ValueRef::len),
             Need::After(_) | Need::Undelivered(_) | Need::Claimable { .. } => {
@@ -153,7 +153,7 @@ impl Need {
             Need::List => Kind::List,
             Need::SortedSet => Kind::Zset,
             Need::After(_) | Need::Undelivered(_) | Need::Claimable { .. } => Kind::Stream,
-            Need::Turn => return true,
+            Need::Unused => return true,
             Need::Lock(owner) => return value.as_str().is_some_and(|holder| !holder.is(&owner.0)),
         };
         value.kind() == Some(kind)

@@ -13,6 +13,7 @@ use serde::ser::SerializeSeq;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::commands::{Delivery, SetCondition};
+use crate::members::Member;
 use crate::request::Placed;
 use crate::{Condition, Rank, RequestOption, Segment, SharedTime, Terms, Yield};
 use quorate_base::{Micros, Millis, encoded_as};
@@ -42,6 +43,7 @@ enum Clause<'a> {
     Entries(Cow<'a, Bytes>, u64),
     Value(Cow<'a, Bytes>, Cow<'a, SetCondition>),
     SharedTime(Millis, bool),
+    Members(Cow<'a, [Member]>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -104,6 +106,7 @@ impl<'a> From<&'a RequestOption> for Clause<'a> {
             RequestOption::Watch => Clause::Watch,
             RequestOption::Renewed => Clause::Renewed,
             RequestOption::SharedTime(shared) => Clause::SharedTime(shared.time, shared.is_awaited),
+            RequestOption::Members(members) => Clause::Members(Cow::Borrowed(members)),
         }
     }
 }
@@ -151,6 +154,7 @@ impl From<Clause<'_>> for Term {
             Clause::Unrecorded(commands) => Term::Option(RequestOption::Unrecorded(commands)),
             Clause::Watch => Term::Option(RequestOption::Watch),
             Clause::Renewed => Term::Option(RequestOption::Renewed),
+            Clause::Members(members) => Term::Option(RequestOption::Members(members.into_owned())),
             Clause::SharedTime(time, is_awaited) => {
                 Term::Option(RequestOption::SharedTime(SharedTime { time, is_awaited }))
             }

@@ -126,6 +126,10 @@ impl Tracked {
         self.trackers.remove(&id)
     }
 
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.trackers.values().any(|tracker| !tracker.wants_nothing())
+    }
+
     /// Whether a tracker has any keys or prefixes.
     #[must_use]
     pub fn is_wanted_by(&self, id: TrackerId) -> bool {

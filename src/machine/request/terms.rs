@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use super::Condition;
+use crate::members::Member;
 use crate::{Segment, SharedTime, Yield};
 use quorate_base::Micros;
 
@@ -34,6 +35,8 @@ pub enum RequestOption {
     Renewed,
     /// For a prepare, or a read of several shards (`shard/shared_time.rs`).
     SharedTime(SharedTime),
+    /// A run commits these numbered requests, and has no effect unless all of them are new (`shard/members.rs`).
+    Members(Vec<Member>),
 }
 
 /// The options of a request. A kind may occur several times, since a commit has those of all its jobs.
@@ -53,6 +56,7 @@ impl RequestOption {
         32 + match self {
             RequestOption::Yield(Yield::Peak { key, .. }) => key.len(),
             RequestOption::Segments(segments) => size_of_val(&segments[..]),
+            RequestOption::Members(members) => 48 * members.len(),
             _ => 0,
         }
     }
@@ -109,6 +113,16 @@ impl Options {
             _ => None,
         });
         limits.min()
+    }
+
+    /// Those of [`RequestOption::Members`].
+    #[must_use]
+    pub fn members(&self) -> &[Member] {
+        let found = self.iter().find_map(|option| match option {
+            RequestOption::Members(members) => Some(&members[..]),
+            _ => None,
+        });
+        found.unwrap_or_default()
     }
 
     /// The last [`RequestOption::Segments`]. There are none if the request is one transaction.

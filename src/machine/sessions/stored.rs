@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Forgotten, NumberState, Record, Session, Sessions, Stage, lasts_under};
 use crate::Rules;
 use quorate_base::limits::SNAPSHOT_SECTION_BYTES;
-use quorate_base::{Millis, Mutant, RequestId, SessionId, gateway_of, mutant};
+use quorate_base::{Millis, Mutant, RequestId, SessionId, mutant, only_group_of};
 
 /// Approximate size of an encoded row or request id.
 const ROW_BYTES: usize = 40;
@@ -144,11 +144,11 @@ impl<T: Record> Sessions<T> {
     }
 
     /// The sessions that go along with slots, each with its replies: those of clients, unless they have ended and so can send no duplicate.
-    /// A gateway's session stays, since it is for one group only (`cluster/rpc/numbering.rs`).
+    /// A gateway's session stays if it is for one group only (`cluster/rpc/numbering.rs`).
     pub(crate) fn departing(
         &self,
     ) -> impl Iterator<Item = (SessionRow, impl Iterator<Item = (RequestId, &T)>)> {
-        let is_needed = |row: &SessionRow| gateway_of(row.session).is_none() && row.stage != Stage::Ended;
+        let is_needed = |row: &SessionRow| only_group_of(row.session).is_none() && row.stage != Stage::Ended;
         self.rows()
             .filter(is_needed)
             .map(|row| (row, self.replies_of(row.session)))

@@ -32,7 +32,7 @@ impl Shard {
     /// something for it while it `is_first` in the queue.
     #[must_use]
     pub fn answers(&self, key: &[u8], need: &Need, now: Millis, is_first: impl Fn() -> bool) -> bool {
-        let serves = |value| *need != Need::Turn && need.served_by(Some(value), now.max(self.head.time)) > 0;
+        let serves = |value| need.served_by(Some(value), now.max(self.head.time)) > 0;
         let answers = |value| !need.suits(value) || serves(value) && is_first();
         self.live(key, now).is_some_and(answers) && !self.may_be_released(key, need)
     }
@@ -59,12 +59,7 @@ impl Shard {
     #[must_use]
     pub fn are_locks_awaited(&self) -> bool {
         let wanted = &self.keyspace.interest.wanted;
-        let is_blocked = |(need, _): &(Need, usize)| *need != Need::Turn;
-        let is_awaited = |key: &Bytes| {
-            wanted
-                .get(key)
-                .is_some_and(|wanted| wanted.clients.iter().any(is_blocked))
-        };
+        let is_awaited = |key: &Bytes| wanted.get(key).is_some_and(|wanted| !wanted.clients.is_empty());
         let written = self
             .head
             .prepared
@@ -299,7 +294,7 @@ impl Preview<'_> {
         };
         let value = self.view.get(key).map(|(value, _)| value);
         let misses = |(need, clients): &(Need, usize)| match need {
-            Need::Turn | Need::Lock(_) => false,
+            Need::Unused | Need::Lock(_) => false,
             Need::List | Need::SortedSet => elements(value) < *clients.min(len),
             _ => *len == ENTRY_DELETED || need.served_by(value, self.view.now()) < *clients.min(len),
         };
@@ -436,9 +431,8 @@ impl Preview<'_> {
         let served = self.served.get(key).copied().unwrap_or(0);
         let count = |(need, _): &(Need, usize)| match (need, need.served_by(value, now)) {
             // Locks are granted by their own rules, and the clients of a missing group only get an error.
-            (Need::Turn | Need::Lock(_), _) | (Need::Undelivered(_) | Need::Claimable { .. }, usize::MAX) => {
-                0
-            }
+            (Need::Unused | Need::Lock(_), _)
+            | (Need::Undelivered(_) | Need::Claimable { .. }, usize::MAX) => 0,
             (_, elements) => elements,
         };
         let wanted = self.view.base().interest.wanted.get(key);

@@ -11,7 +11,7 @@ use crate::request::{Body, Refusal, Request, Response, Ticket};
 use crate::sessions::Record;
 use crate::{Command, Rules, Touches};
 use quorate_base::slot::slot_of;
-use quorate_base::{Mutant, RequestId, RetryReason, gateway_of, mutant};
+use quorate_base::{Mutant, RequestId, RetryReason, mutant, only_group_of};
 
 /// Smaller replies have at most some thousand elements.
 const SHARED_BYTES_MIN: usize = 256 << 10;
@@ -125,7 +125,7 @@ impl Shard {
     /// The refusal for a request that can't wait any longer. `why` promises that no copy of it will run. For a client's number, only the
     /// shard that has the keys can promise that, since another gateway may have sent a copy there.
     pub(super) fn give_up(&self, request: &Request, why: Refusal) -> Refusal {
-        let is_of_client = request.id.is_some_and(|id| gateway_of(id.session).is_none());
+        let is_of_client = request.id.is_some_and(|id| only_group_of(id.session).is_none());
         let is_moved = matches!(&request.body, Body::Run { commands, terms, .. } if self.is_moved(commands, &terms.conditions, false));
         let applies = self.keyspace.rules >= Rules::OWNERS_GIVE_UP && !mutant::is(Mutant::FormerShardGivesUp);
         if is_of_client && is_moved && applies {
@@ -150,13 +150,13 @@ impl Shard {
             // The request comes again under the same number, here or at another shard.
             Some(id)
                 if matches!(response, Response::Refused(Refusal::Again(_)))
-                    && gateway_of(id.session).is_none() =>
+                    && only_group_of(id.session).is_none() =>
             {
                 self.head.sessions.forget(id);
             }
             Some(id) => {
                 let travels =
-                    gateway_of(id.session).is_none() && self.keyspace.rules >= Rules::LASTING_SESSIONS;
+                    only_group_of(id.session).is_none() && self.keyspace.rules >= Rules::LASTING_SESSIONS;
                 self.record(id, travels.then(|| only_slot(commands)).flatten(), response);
             }
             None => {}

@@ -15,8 +15,26 @@ use crate::segments::Segment;
 use quorate_base::{Mutant, RetryReason, mutant};
 
 impl Shard {
-    /// Runs commands as part of the current log entry, if the conditions hold.
+    /// Runs commands as part of the current log entry, if the conditions hold and its members are new.
     pub(crate) fn run(
+        &mut self,
+        commands: &[Command],
+        terms: &Terms,
+        mode: Mode,
+        applying: &mut Applying,
+    ) -> Response {
+        let members = terms.options.members();
+        if let Some(failed) = self.used_among(members) {
+            return Response::Failed(failed);
+        }
+        let response = self.run_commands(commands, terms, mode, applying);
+        if let Response::Replies(replies) = &response {
+            self.record_members(members, commands, replies);
+        }
+        response
+    }
+
+    fn run_commands(
         &mut self,
         commands: &[Command],
         terms: &Terms,

@@ -1,11 +1,11 @@
 //! The one transaction that commits a batch ([`Commit`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::{Job, Number, Tried};
 use crate::{Execution, Gather, Optimistic, Plan, Ran, Transaction, Used, Work};
-use quorate_base::{GroupId, Mutant, Reply, RequestId, mutant};
+use quorate_base::{Error, ErrorKind, GroupId, Mutant, Reply, RequestId, RetryReason, mutant};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Condition, Failed, Member, Rank, RequestOption, Segment, Terms, Touches};
 
@@ -17,7 +17,7 @@ type Share = Vec<(u16, Range<usize>)>;
 pub enum Protocol {
     /// It has no commands. It is valid if all its conditions hold at one moment.
     Check,
-    /// One entry in the log of its only shard.
+    /// One entry in the log of its only shard, which also records its members.
     Write,
     /// Two-phase commit under a number of the gateway, by this coordinator if it has members.
     Shared(Option<GroupId>),
@@ -33,8 +33,10 @@ pub struct Commit {
     pub conditions: Vec<Condition>,
     /// The coordinator that records the members, if there are any.
     pub coordinator: Option<GroupId>,
-    /// Whether it has the effects of jobs that have run at the gateway, at a time that was chosen there.
+    /// Whether it has the effects of jobs that have run outside the log, at a time that was chosen there.
     is_computed: bool,
+    /// Whether the numbers of its members name several coordinators.
+    is_mixed: bool,
     own: Option<Number>,
     shares: Vec<Share>,
     segments: BTreeMap<u16, Vec<Segment>>,
@@ -42,6 +44,10 @@ pub struct Commit {
     ranks: Rank,
     /// The plan of the effects without its work, and how many commands precede those that ask for stamps.
     effects: Option<(Plan, usize)>,
+}
+
+fn asks_for_retry(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(why) if ErrorKind::of(why) == ErrorKind::Temporary)
 }
 
 impl Commit {
@@ -78,7 +84,10 @@ impl Commit {
     }
 
     /// The commit of computed jobs. They have read what `touched` names, and `commands` repeat their effects. `plan` splits commands and
-    /// conditions by shard; `None` is returned if it can't. `transactions` are from [`Scratch::transactions`](crate::Scratch::transactions).
+    /// conditions by shard. `transactions` are from [`Scratch::transactions`](crate::Scratch::transactions).
+    ///
+    /// # Errors
+    /// What has become of all jobs, if there is no such commit.
     #[must_use]
     pub fn of_run(
         jobs: &[(&Job, &Ran)],
@@ -87,7 +96,10 @@ impl Commit {
         touched: &Terms,
         used: &Used,
         plan: impl Fn(&[Command], &[Condition]) -> Option<Plan>,
-    ) -> Option<Commit> {
+    ) -> Result<Commit, Tried> {
+        let plan = |commands: &[Command], conditions: &[Condition]| {
+            plan(commands, conditions).ok_or(Tried::Error(Error::Again(RetryReason::Moved)))
+        };
         let mut commit = Commit {
             is_computed: true,
             ..Commit::default()
@@ -96,17 +108,22 @@ impl Commit {
         let has_other_effects = commands.iter().any(|command| {
             matches!(command, Command::Publish { .. }) || !matches!(command.touches(), Touches::Keys(_))
         });
-        // Without an effect, a record matters only if another copy of the job may come.
+        // Without an effect, a record matters only if another copy of the job may exist, or if its client may take an error of its script
+        // for one of the cluster, and ask for the outcome.
         let is_recorded = |number: &Number, ran: &Ran| {
             let has_effect = has_other_effects || !ran.written.is_empty() && !commands.is_empty();
-            number.is_clients || has_effect && !mutant::is(Mutant::ForwardedUnnumbered)
+            number.may_have_copies
+                || has_effect && !mutant::is(Mutant::ForwardedUnnumbered)
+                || ran.replies.iter().any(asks_for_retry)
         };
+        let mut needs_coordinator = false;
         for (job, ran) in jobs.iter().filter(|(_, ran)| ran.failed.is_none()) {
             let Some(number) = job.number.filter(|number| is_recorded(number, ran)) else {
                 continue;
             };
             let (key, replies) = (Optimistic::record_key(&job.request.commands), ran.replies.clone());
             let record = plan(&[Command::RecordedReplies { key, replies }], &[])?;
+            needs_coordinator |= number.may_have_copies;
             commit.own = job.has_own_txn.then_some(number);
             commit.add(record.work, (!job.has_own_txn).then_some(number));
         }
@@ -116,13 +133,42 @@ impl Commit {
             .collect();
         commit.conditions = Optimistic::conditions(&watched, touched.conditions.clone());
         let writes = commands.len();
-        commands.extend(used.ask(!commit.members.is_empty()));
+        let shards: BTreeSet<u16> = used.shards().chain(commit.work.keys().copied()).collect();
+        if needs_coordinator || shards.len() > 1 {
+            commands.extend(used.ask());
+        }
         let mut effects = plan(&commands, &commit.conditions)?;
         effects.add_options(&touched.options);
         commit.mark(&effects, transactions.iter().cloned());
         commit.add(std::mem::take(&mut effects.work), None);
         commit.effects = (commands.len() > writes).then_some((effects, writes));
-        Some(commit.with_segments())
+        if !needs_coordinator {
+            commit.take_shortcut();
+        }
+        if commit.is_mixed && !mutant::is(Mutant::CoordinatorsMixed) {
+            return Err(Tried::NeedsCoordinator);
+        }
+        Ok(commit.with_segments())
+    }
+
+    /// Leaves the members to the commit's shard, if it has only one.
+    fn take_shortcut(&mut self) {
+        if self.work.len() == 1
+            && !self.members.is_empty()
+            && let Some(work) = self.work.values_mut().next()
+        {
+            let members = std::mem::take(&mut self.members);
+            work.terms.options.add(RequestOption::Members(members));
+            (self.coordinator, self.is_mixed) = (None, false);
+        }
+    }
+
+    /// The numbers that its shard knows already, if the commit has `failed` because of them.
+    #[must_use]
+    pub fn used_numbers(&self, failed: &Failed) -> Option<Vec<RequestId>> {
+        let members = self.work.values().next()?.terms.options.members();
+        let places = failed.used_members()?.into_iter();
+        places.map(|at| Some(members.get(at)?.id)).collect()
     }
 
     /// Notes where the transactions of the plan that is added next will end on each shard.
@@ -188,7 +234,7 @@ impl Commit {
         let share: Share = work.into_iter().map(append).collect();
         if let Some(number) = number {
             let of_group = |(shard, range): &(u16, Range<usize>)| (GroupId::Shard(*shard), range.clone());
-            self.coordinator = Some(number.coordinator);
+            self.is_mixed |= *self.coordinator.get_or_insert(number.coordinator) != number.coordinator;
             self.members.push(Member {
                 id: number.id,
                 below: number.below,

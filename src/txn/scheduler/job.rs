@@ -6,13 +6,13 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 
+use super::numbers::{Coordinators, Number};
 use super::{Lane, Needs, Shards};
 use crate::route::first_on_one_shard;
-use crate::{Execution, Optimistic, Outcome, Plan, Ran, Route, Situation, classify, with_locks};
+use crate::{Execution, Optimistic, Outcome, Plan, Ran, Route, Sending, Situation, classify, with_locks};
 use quorate_base::bounds::{OPTIMISTIC_TRIES_MAX, SHARED_TRIES_MAX};
-use quorate_base::{Error, GroupId, Mutant, RequestId, Result, RetryReason, Rollback, mutant};
+use quorate_base::{Error, Mutant, RequestId, Result, RetryReason, Rollback, mutant};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Condition, unrecorded};
 
@@ -25,16 +25,6 @@ const CHECKS_MAX: u32 = 2;
 const ABORT_TRIES: u8 = 3;
 /// Tries to read several shards without locks.
 const SNAPSHOT_TRIES: u8 = 3;
-
-/// The number under which a job's outcome is recorded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Number {
-    pub id: RequestId,
-    pub below: u64,
-    pub coordinator: GroupId,
-    /// Whether the client has chosen it, and may send further copies. A gateway numbers a job that it forwards, and sends it only once.
-    pub is_clients: bool,
-}
 
 #[derive(Debug, Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
@@ -50,17 +40,21 @@ pub struct Job {
     /// Whether its transaction has the job's own number. That finds an earlier copy's outcome, but allows only one try.
     pub has_own_txn: bool,
     /// The route of its last attempt.
-    route: Option<Route>,
+    pub(super) route: Option<Route>,
     /// False if it has a turn, or after a commit has failed that its plan has shared with others.
     may_merge: bool,
     /// Whether it is a read of several shards whose keys have kept changing.
     needs_locks: bool,
     /// Whether it needs all keys of all shards.
     pub needs_all: bool,
-    /// Whether it runs on this node even if its keys have another home.
+    /// Whether it runs on this node even if another one leads its keys.
     pub stays: bool,
-    /// Whether another gateway has forwarded it. That one settles its number, and runs it if it has to be alone.
-    is_guest: bool,
+    /// Whether another gateway has forwarded it. That one settles its number.
+    pub(super) is_guest: bool,
+    /// Whether another copy may have taken the shortcut (`route.rs`), or may yet.
+    pub(super) is_shortcut_open: bool,
+    /// Whether its last batch has turned out to need a coordinator, and had jobs with numbers of several.
+    needs_coordinator: bool,
     /// Whether it runs by itself and at once. The batches on its keys may be waiting for the end of its connection's turn.
     pub skips_batches: bool,
     /// Whether it will wait for a turn on disputed keys. Jobs on other keys shall not wait with it.
@@ -86,6 +80,10 @@ pub enum Tried {
     /// It can't run beside others, or without the keys that it has found.
     Unfinished,
     NeedsAll,
+    /// Nothing was committed, because the batch needs two phases, and no one coordinator records all its numbers.
+    NeedsCoordinator,
+    /// Nothing was committed, because its shard has a record or a refusal of its number.
+    NumberUsed,
     /// It can't run at all, for example because its script was killed.
     Failed(Error),
     /// Nothing was committed, because a condition of the batch didn't hold.
@@ -109,6 +107,16 @@ impl Tried {
         }
     }
 
+    /// The result of a job whose batch was refused, because its shard knows these numbers.
+    #[must_use]
+    pub fn of_used(job: &Job, used: &[RequestId]) -> Tried {
+        match job.number {
+            // A later copy in the same batch was no member.
+            Some(number) if !number.may_have_copies && used.contains(&number.id) => Tried::NumberUsed,
+            _ => Tried::Skipped,
+        }
+    }
+
     /// The result of a computed job whose batch is committed, or has this `unknown` outcome.
     #[must_use]
     pub fn of_run(ran: Ran, unknown: Option<&Error>) -> Tried {
@@ -117,28 +125,6 @@ impl Tried {
             Some(error) if ran.failed.is_none() => Tried::Error(error.clone()),
             // The commit has nothing of this job, but it may have failed only because of writes that never happen.
             Some(_) => Tried::Skipped,
-        }
-    }
-}
-
-/// What the home of a job's keys has made of it.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub enum Forwarded {
-    Ended(Outcome),
-    /// The home never commits it.
-    Returned,
-    /// The home may have committed it, or may still do so.
-    Unknown,
-}
-
-impl Forwarded {
-    /// What the home tells after the job's loop has ended.
-    #[must_use]
-    pub fn of(result: Result<Outcome>) -> Forwarded {
-        match result {
-            Ok(outcome) => Forwarded::Ended(outcome),
-            Err(error) if error.is_definite() => Forwarded::Returned,
-            Err(_) => Forwarded::Unknown,
         }
     }
 }
@@ -175,23 +161,12 @@ impl Job {
     pub fn new(request: Execution, number: Option<Number>) -> Job {
         let has_turn = request.has_turn;
         Job {
+            is_shortcut_open: number.is_some() && request.sending == Sending::Repeat,
             request,
             number,
             may_merge: !has_turn,
             skips_batches: has_turn,
             ..Job::default()
-        }
-    }
-
-    /// A computed job at the home of its keys.
-    #[must_use]
-    pub fn forwarded(request: Execution, number: Number, keys: Vec<Bytes>) -> Job {
-        Job {
-            keys,
-            route: Some(Route::Compute { is_alone: false }),
-            stays: true,
-            is_guest: true,
-            ..Job::new(request, Some(number))
         }
     }
 
@@ -207,16 +182,6 @@ impl Job {
         };
         job.request.commands = commands;
         job
-    }
-
-    #[must_use]
-    pub fn is_guest(&self) -> bool {
-        self.is_guest
-    }
-
-    /// Whether a forwarded job goes back to its gateway instead of being tried again.
-    pub(crate) fn has_to_return(&self) -> bool {
-        self.is_guest && (self.is_alone || self.timeouts > 0)
     }
 
     /// Whether it has been classified as computed.
@@ -263,8 +228,9 @@ impl Job {
     }
 
     /// `finds_keys`: its scripts are expected to use keys that they don't name. Such jobs of one lane don't run in different batches at once.
+    /// The cluster has `count` shards.
     #[must_use]
-    pub fn needs(&self, finds_keys: bool, shard_of: impl Fn(&[u8]) -> u16) -> Needs {
+    pub fn needs(&self, finds_keys: bool, count: u16, shard_of: impl Fn(&[u8]) -> u16) -> Needs {
         let watched = self.request.conditions.iter().filter_map(Condition::key);
         let named = || self.keys.iter().chain(watched.clone());
         let mut shards = named().map(|key| shard_of(key));
@@ -275,12 +241,18 @@ impl Job {
             Some(only) if shards.all(|shard| shard == only) => Shards::One(only),
             _ => Shards::Several,
         };
-        let unknown = finds_keys.then(|| hash_of(&shards));
+        // One that runs alone has found its keys before, and may take long.
+        let unknown = (finds_keys && !self.is_alone).then(|| hash_of(&shards));
+        let is_one_entry = self.plan.is_none()
+            && (count == 1 || matches!(shards, Shards::One(_)) && !finds_keys)
+            && !self.needs_coordinator
+            && !self.may_have_copies();
+        let coordinator = self.number.map(|number| number.coordinator);
         let lane = Lane {
             needs_turn: self.needs_turn,
             is_computed: self.plan.is_none(),
             is_blocking: self.request.is_blocking(),
-            coordinator: self.number.map(|number| number.coordinator),
+            coordinator: coordinator.filter(|_| !is_one_entry),
             shards,
         };
         // A job that waits for a shard holds no keys, or it would hold up those that need only the others.
@@ -294,6 +266,7 @@ impl Job {
             // Conditions are checked before all commands of a commit, so they would miss the writes of earlier jobs.
             own: watched.clone().map(|key| lane.name_of(key_hash(key))).collect(),
             lane,
+            coordinators: Coordinators::of(coordinator, is_one_entry),
         }
     }
 
@@ -303,18 +276,11 @@ impl Job {
         self.checks <= CHECKS_MAX && !self.request.only_reads() && !self.request.never_holds()
     }
 
-    fn has_clients_number(&self) -> bool {
-        self.number.is_some_and(|number| number.is_clients)
-    }
-
     /// What to do with a job that has this result.
     #[must_use]
     pub fn ended(&self, result: Result<Outcome>) -> Next {
         let had_no_effect = !matches!(result, Ok(Outcome::Replies(_)));
-        if had_no_effect
-            && self.has_clients_number()
-            && !self.is_guest
-            && !mutant::is(Mutant::FailureUnsettled)
+        if had_no_effect && self.may_have_copies() && !self.is_guest && !mutant::is(Mutant::FailureUnsettled)
         {
             return Next::Settle(result);
         }
@@ -338,6 +304,11 @@ impl Job {
             Tried::Error(error) if !error.is_definite() => self.after_unknown(error),
             Tried::Failed(error) => self.ended(Err(error)),
             Tried::Skipped => Next::Again,
+            Tried::NeedsCoordinator => {
+                self.needs_coordinator = true;
+                Next::Again
+            }
+            Tried::NumberUsed => self.after_used_number(),
             Tried::Unfinished if self.is_alone && is_overdue => self.give_up(),
             Tried::Unfinished | Tried::NeedsAll => {
                 self.needs_all |= matches!(tried, Tried::NeedsAll);
@@ -384,6 +355,12 @@ impl Job {
                 return Next::Answer(Err(Error::Unavailable(why)));
             }
             Tried::Error(error) if !error.is_definite() => return self.after_unknown(error),
+            // A shard doesn't record such a refusal, so a try that got no answer may still take the shortcut.
+            Tried::Error(Error::Again(reason)) if self.route == Some(Route::Write) => {
+                self.become_repeat();
+                self.conflicts += 1;
+                return Next::Retry(reason);
+            }
             // A read may need no locks after the move. In a batch of writes, the keys may be another job's.
             Tried::Error(Error::Again(reason)) if self.needs_locks || self.route != Some(Route::Merge) => {
                 self.needs_locks = false;
@@ -445,7 +422,7 @@ impl Job {
             self.count_conflict(false);
             return Next::Retry(reason);
         }
-        if self.has_clients_number() && !self.has_own_txn && self.is_alone {
+        if self.may_have_copies() && !self.has_own_txn && self.is_alone {
             // An earlier copy may have an outcome. In a shared batch it may be another job's, and this one would lose its further tries.
             self.has_own_txn = true;
             return Next::Again;
@@ -456,23 +433,10 @@ impl Job {
                 self.count_conflict(false);
             }
             _ if !self.is_alone => self.is_alone = true,
+            Error::Aborted(_) if self.request.sending == Sending::First => return self.after_used_number(),
             Error::Invalid(_) => return self.ended(Err(error)),
             error => return Next::Answer(Err(error)),
         }
         Next::Again
-    }
-
-    /// Decides how the job goes on after it was sent to the home of its keys. It had a number there in any case.
-    pub fn after_forwarding(&mut self, forwarded: Forwarded) -> Next {
-        self.stays = true;
-        match forwarded {
-            Forwarded::Ended(outcome) => self.ended(Ok(outcome)),
-            // If the job went on here, it might end with an error that says that it had no effect, and the home might still commit it.
-            Forwarded::Unknown if self.has_clients_number() => {
-                self.ended(Err(Error::RolledBack(Rollback::HomeSilent)))
-            }
-            Forwarded::Unknown if !mutant::is(Mutant::SilentHomeTakenForAbort) => Next::LookUp,
-            Forwarded::Returned | Forwarded::Unknown => Next::Again,
-        }
     }
 }

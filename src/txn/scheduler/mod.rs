@@ -28,8 +28,9 @@
 //! events show the clients' transactions, not the batch.
 //!
 //! **No job runs twice.** A job is tried again only if its last attempt is known to have had no effect. A client may also send a copy
-//! through another node. So a numbered job is recorded by the coordinator that its number names, which refuses a batch with a number that
-//! it knows. A batch has one coordinator, so jobs whose numbers name different ones never share it.
+//! through another node. So a numbered job is recorded by the coordinator that its number names, or on the shortcut by its shard
+//! (`route.rs`), and these refuse a batch with a number that they know. A batch has one coordinator, so jobs whose numbers name different
+//! ones share it only if it needs none.
 //!
 //! **One job's failure isn't another's.** If a shared commit is refused, the cause may be any of its jobs, so they run again, in the end
 //! alone. Even the error of a strict job with a plan isn't its answer yet: it may be due to earlier jobs' writes, which were dropped. Only
@@ -43,11 +44,12 @@
 //! hashes, and a slow batch can be released while it still runs. Jobs that will wait for a turn ([`Job::needs_turn`]) have other hashes for
 //! the same keys, so they hold up only each other.
 //!
-//! Not here: any order among the batches of different nodes. `cluster/data_plane/executor/batches/` keeps those from starving each other.
+//! Not here: any order among the batches of different nodes. Turns keep those from starving each other (`sequencer/turns.rs`).
 
 mod commit;
 mod job;
 mod lingering;
+mod numbers;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -56,7 +58,9 @@ use quorate_base::{Backoff, GroupId, Mutant, mutant};
 use quorate_machine::key_table::{self, KeyTable};
 
 pub use self::commit::{Commit, Protocol};
-pub use self::job::{Forwarded, Job, Next, Number, Tried};
+pub use self::job::{Job, Next, Tried};
+use self::numbers::Coordinators;
+pub use self::numbers::{Forwarded, Number};
 
 /// Most reads of all keys in one batch, each of which may take long at its shards.
 const READS_OF_ALL_MAX: usize = 32;
@@ -67,7 +71,7 @@ struct Lane {
     is_computed: bool,
     /// The commands of blocked clients share no commit with jobs that have to yield to them.
     is_blocking: bool,
-    /// The coordinator that records the jobs' numbers.
+    /// The coordinator that records the jobs' numbers, unless their shard is expected to.
     coordinator: Option<GroupId>,
     shards: Shards,
     needs_turn: bool,
@@ -117,18 +121,7 @@ pub struct Needs {
     /// Those of the keys that no earlier job of its batch may have.
     own: Vec<u64>,
     is_alone: bool,
-}
-
-impl Needs {
-    /// Adds the name of a group of contended keys. Its batches take turns anyway, so all its jobs that wait had better form one.
-    #[must_use]
-    pub fn with_group(mut self, group: Option<&[u8]>) -> Needs {
-        // A job that waits for a shard holds no keys. The hash differs from that of the key with this name, which a job may watch.
-        let group = group.filter(|_| !self.keys.is_empty());
-        let name = group.map(|name| self.lane.name_of(!key_table::key_hash(name)));
-        self.keys.extend(name);
-        self
-    }
+    coordinators: Coordinators,
 }
 
 /// Names a batch until [`Scheduler::release`].
@@ -152,13 +145,12 @@ struct Taken {
 struct Forming<T> {
     id: BatchId,
     taken: Taken,
-    coordinator: Option<GroupId>,
+    coordinators: Coordinators,
     jobs: Vec<T>,
 }
 
 impl<T> Forming<T> {
     fn admits(&self, needs: &Needs) -> bool {
-        let coordinators = self.coordinator.zip(needs.lane.coordinator);
         let is_full = || match needs.lane.shards {
             Shards::All => self.jobs.len() >= READS_OF_ALL_MAX,
             _ => BATCH_JOBS_MAX.is_reached(self.jobs.len()),
@@ -170,7 +162,7 @@ impl<T> Forming<T> {
                 .as_ref()
                 .is_some_and(|lane| lane.is_like(&needs.lane))
             && !is_full()
-            && (coordinators.is_none_or(|(ours, its)| ours == its) || mutant::is(Mutant::CoordinatorsMixed))
+            && self.coordinators.and(needs.coordinators).is_some()
     }
 }
 
@@ -266,7 +258,7 @@ impl<T> Scheduler<T> {
             let batch = &mut forming[at];
             let is_new = |key: &u64| self.owners.insert(*key, batch.id).is_none();
             batch.taken.keys.extend(needs.keys.into_iter().filter(is_new));
-            batch.coordinator = batch.coordinator.or(needs.lane.coordinator);
+            batch.coordinators = batch.coordinators.and(needs.coordinators).unwrap_or_default();
             batch.jobs.push(job);
             batch.taken.jobs += 1;
         }
@@ -324,7 +316,7 @@ impl<T> Scheduler<T> {
                 lane,
                 ..Taken::default()
             },
-            coordinator: None,
+            coordinators: Coordinators::default(),
             jobs: Vec::new(),
         }
     }
@@ -356,6 +348,7 @@ mod tests {
             keys: vec![key],
             own: Vec::new(),
             is_alone: false,
+            coordinators: Coordinators::default(),
         }
     }
 
@@ -379,7 +372,7 @@ mod tests {
             for &(order, needs_turn) in jobs {
                 let mut job = Job::new(crate::Execution::default(), None);
                 (job.keys, job.needs_turn) = (vec!["user".into()], needs_turn);
-                scheduler.enter(order, job.needs(false, |_| 0).with_group(Some(b"group")), order);
+                scheduler.enter(order, job.needs(false, 1, |_| 0), order);
             }
             let started = scheduler.start().into_iter();
             started.map(|(_, jobs)| jobs).collect::<Vec<_>>()

@@ -13,7 +13,7 @@
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
 //! | `BlockedClient` | a plain write | the clients whose elements it would take | 200 looks | `precedence.rs` |
 //! | `Memory` | a write that needs some | evictions | as long as they make progress | `cluster/data_plane/memory/admission.rs` |
-//! | `Piggyback` | a follow-up, for which no client waits | another request, whose entry it can share | 10 ms | below |
+//! | `Piggyback` | a follow-up, for which no client waits | another request, whose entry it can share | 45 ms, or 10 if feeds or caches follow the shard | below |
 //!
 //! Joined writes of several clients ([`Yield::Joined`]) wait only for memory. Other holds make them fail, and they come again one by one.
 //!
@@ -54,8 +54,10 @@ use quorate_base::limits::TIMED_WAIT_MS;
 use quorate_base::{Millis, Mutant, mutant};
 use quorate_machine::{Body, Machine, Preview, Request, RequestOption, Shard, Yield};
 
-/// The longest delay of follow-ups. A single client sends several requests in this time.
-const LINGER: Duration = Duration::from_millis(10);
+/// The longest delay of follow-ups. A coordinator waits a little longer for acknowledgements, or else needs a further entry (`committing.rs`).
+const LINGER: Duration = Duration::from_millis(45);
+/// The same if feeds or the caches of clients learn of a commit only when it is applied.
+const FOLLOWED_LINGER: Duration = Duration::from_millis(10);
 /// Pause before a request is looked at again, if no event tells when its wait ends.
 const LOOK: Duration = Duration::from_millis(1);
 
@@ -167,6 +169,7 @@ pub struct Sequencer<T> {
     now: Duration,
     has_blocked_clients: bool,
     are_locks_awaited: bool,
+    is_followed: bool,
 }
 
 impl<T> Default for Sequencer<T> {
@@ -176,6 +179,7 @@ impl<T> Default for Sequencer<T> {
             now: Duration::ZERO,
             has_blocked_clients: false,
             are_locks_awaited: false,
+            is_followed: false,
         }
     }
 }
@@ -188,6 +192,7 @@ impl<T: Sequenced> Sequencer<T> {
         self.now = now;
         self.has_blocked_clients = preview.is_some();
         self.are_locks_awaited = view.reads.any || shard.is_some_and(Shard::are_locks_awaited);
+        self.is_followed = shard.is_some_and(Shard::is_followed);
         view.turns.begin_examining(view.next_entry, now);
         self.queue.extend(arrived.map(|item| Queued {
             priority: priority_of(item.request(), view.turns, self.has_blocked_clients),
@@ -261,7 +266,8 @@ impl<T: Sequenced> Sequencer<T> {
             .queue
             .partition_point(|one| one.priority == Priority::FollowUp);
         let (follow_ups, others) = self.queue.split_at_mut(count);
-        let Some(until) = follow_ups.first().map(|first| first.arrived + LINGER) else {
+        let linger = if self.is_followed { FOLLOWED_LINGER } else { LINGER };
+        let Some(until) = follow_ups.first().map(|first| first.arrived + linger) else {
             return;
         };
         let needs_them =

@@ -83,9 +83,10 @@ impl World {
                 Tried::Skipped => "tries skipped",
                 Tried::Unfinished | Tried::NeedsAll => "tries unfinished",
                 Tried::Changed | Tried::KeepsChanging => "tries with changed keys",
+                Tried::NeedsCoordinator => "tries that needed a coordinator",
                 Tried::Late(_) => "tries that were late",
                 Tried::Error(error) if !error.is_definite() => "tries with unknown outcomes",
-                Tried::Failed(_) | Tried::Error(_) => "tries refused",
+                Tried::Failed(_) | Tried::Error(_) | Tried::NumberUsed => "tries refused",
             });
         }
         tried
@@ -105,7 +106,7 @@ impl World {
                 let commit = Commit::of(&job.request, &mut plan);
                 let strict = job.request.is_all_or_nothing();
                 if route == Route::Write {
-                    self.write(gateway, &commit, strict).await
+                    self.write(gateway, job.number, &commit, strict).await
                 } else {
                     let number = job
                         .number
@@ -166,6 +167,14 @@ impl World {
         let protocol = commit.protocol();
         self.count(match protocol {
             Protocol::Check => "commits by a check",
+            Protocol::Write
+                if commit
+                    .work
+                    .values()
+                    .any(|work| !work.terms.options.members().is_empty()) =>
+            {
+                "commits by one write with members"
+            }
             Protocol::Write => "commits by one write",
             Protocol::Shared(None) => "commits without members",
             Protocol::Shared(Some(_)) => "commits with members",
@@ -175,7 +184,7 @@ impl World {
         match protocol {
             Protocol::Check if self.hold(&commit.conditions).await? => Ok(Ended::Replies(Replies::new())),
             Protocol::Check => Ok(Ended::Conflict),
-            Protocol::Write => self.write(gateway, commit, false).await,
+            Protocol::Write => self.write(gateway, None, commit, false).await,
             Protocol::Shared(group) => {
                 transact(gateway.number(group.unwrap_or_else(|| self.some_coordinator()))).await
             }
@@ -217,12 +226,21 @@ impl World {
             .zip(&runs)
             .filter_map(|(ticket, run)| Some((&ticket.job, run.as_ref().ok()?)));
         let ran: Vec<(&Job, &Ran)> = ran.collect();
-        let commit = Commit::of_run(&ran, commands, &transactions, &touched.into(), &used, plan)
-            .expect("effects have a plan");
+        let commit = Commit::of_run(&ran, commands, &transactions, &touched.into(), &used, plan)?;
         let committed = if ran.is_empty() {
             Ok(Replies::new())
         } else {
-            replies_of(self.commit(gateway, &commit, ran[0].0).await)
+            let ended = self.commit(gateway, &commit, ran[0].0).await;
+            if let Ok(Ended::Failed(_, failed)) = &ended
+                && let Some(used) = commit.used_numbers(failed)
+            {
+                self.count("batches with used numbers");
+                return Ok(all
+                    .iter()
+                    .map(|ticket| Tried::of_used(&ticket.job, &used))
+                    .collect());
+            }
+            replies_of(ended)
         };
         let mut replies = match committed {
             Err(Tried::Error(error)) if !error.is_definite() => return Ok(tried_of(runs, Some(&error))),

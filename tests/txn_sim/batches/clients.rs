@@ -4,21 +4,21 @@ use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Millis, RequestId, Result};
 use quorate_machine::{Body, Decision, Request, Response};
-use quorate_txn::{Execution, Job, Number, Outcome, Transaction};
+use quorate_txn::{Execution, Job, Number, Outcome, Sending, Transaction};
 
 use super::commits::by_shard;
 use super::gateway::recorded;
 use super::history::is_final;
 use super::ops::{Op, plan, text_in};
 use super::tasks::Slot;
-use super::{COORDINATORS, World};
+use super::{COORDINATORS, SHARDS, World};
 
 /// The number of jobs of all clients together.
 const JOBS: u64 = 12;
 
 impl World {
     pub async fn client(self: &Rc<Self>) {
-        let session = u128::from(self.unique()) << 8;
+        let (session, marks) = (u128::from(self.unique()) << 72, self.chance(600));
         for seq in 0..JOBS / self.profile.clients {
             self.tasks.sleep(self.below(6)).await;
             let number = self.chance(self.profile.numbered).then(|| Number {
@@ -28,9 +28,16 @@ impl World {
                 coordinator: GroupId::Coordinator(
                     self.below(2 * u64::from(COORDINATORS)).saturating_sub(3) as u16
                 ),
-                is_clients: true,
+                may_have_copies: true,
             });
-            let (job, ops, mark) = self.some_job(number).await;
+            let (mut job, ops, mark) = self.some_job(number).await;
+            if marks && number.is_some() {
+                if self.submit_first(&job, &ops, mark).await {
+                    continue;
+                }
+                job.request.sending = Sending::Repeat;
+                job = Job::new(job.request, number);
+            }
             let slot = self.tasks.slot();
             for _ in 0..if number.is_some() { 4 } else { 1 } {
                 self.submit(&job, &ops, mark, &slot);
@@ -145,6 +152,30 @@ impl World {
         (Job::new(request, number), ops, mark)
     }
 
+    /// Sends the first copy of a numbered job as such. Returns whether it has got a final answer. One that comes later doesn't count.
+    async fn submit_first(self: &Rc<Self>, job: &Job, ops: &Rc<[Op]>, mark: u8) -> bool {
+        self.history.borrow_mut().add_copy(mark);
+        let (mut request, mut number) = (job.request.clone(), job.number.expect("a number"));
+        (request.sending, number.may_have_copies) = (Sending::First, false);
+        let (gateway, ops, slot) = (self.some_gateway(), ops.clone(), self.tasks.slot());
+        let answer = slot.clone();
+        self.send(move |world| {
+            world.spawn(&gateway.process.clone(), async move |world| {
+                let result = world
+                    .serve(&gateway, Job::new(request, Some(number)), ops, mark)
+                    .await;
+                world.reply(answer, result);
+            });
+        });
+        let patience = if self.chance(400) {
+            self.below(30)
+        } else {
+            2 * self.profile.timeout
+        };
+        let result = self.tasks.wait(&slot, patience).await.filter(is_final);
+        result.map(|result| self.hear(mark, result)).is_some()
+    }
+
     /// Sends a copy of a job to some gateway. The slot gets whether its answer is final.
     fn submit(self: &Rc<Self>, job: &Job, ops: &Rc<[Op]>, mark: u8, slot: &Slot<bool>) {
         if self.history.borrow_mut().add_copy(mark) > 1 {
@@ -169,6 +200,14 @@ impl World {
     /// Asks for the outcome of a numbered job, and aborts it if it has none. Returns whether the log has told it.
     async fn withdraw(self: &Rc<Self>, job: &Job, mark: u8) -> bool {
         let Some(number) = job.number else { return false };
+        match self.close_shortcut(job).await {
+            Ok(None) => {}
+            Ok(Some(recorded)) => {
+                self.hear(mark, Ok(recorded));
+                return true;
+            }
+            Err(_) => return false,
+        }
         let request = Request {
             id: Some(number.id),
             ..Request::anonymous(Body::Withdraw)
@@ -195,6 +234,16 @@ impl World {
             ..Request::anonymous(Body::Withdraw)
         };
         let is_decided = |response: &Response| !matches!(response, Response::Staged(_));
+        // A forwarded job may have been recorded by a shard instead.
+        let shards = (0..SHARDS)
+            .map(GroupId::Shard)
+            .filter(|_| matches!(group, GroupId::Coordinator(_)));
+        for shard in shards {
+            if let Some(Response::Replies(_)) = self.ask(shard, request.clone(), Millis::MAX, |_| true).await
+            {
+                return self.history.borrow_mut().confirm(mark);
+            }
+        }
         match self.ask(group, request, Millis::MAX, is_decided).await {
             Some(Response::Replies(_) | Response::Decision(Decision::Commit { .. })) => {
                 self.count("unknown outcomes that were commits");

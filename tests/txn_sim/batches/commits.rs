@@ -5,12 +5,12 @@ use std::rc::Rc;
 
 use quorate_base::{Error, GroupId, Reply, RequestId, Result};
 use quorate_machine::{
-    Body, Condition, Decide, Decision, Failed, Mode, Read, Request, Response, Seen, scope_of,
+    Body, Condition, Decide, Decision, Failed, Mode, Read, Refusal, Request, Response, Seen, scope_of,
 };
-use quorate_txn::{Answer, Commit, Number, Part, Txn, Work};
+use quorate_txn::{Answer, Commit, Job, Number, Optimistic, Outcome, Part, Txn, Work};
 
-use super::gateway::Gateway;
-use super::ops::plan;
+use super::gateway::{Gateway, recorded};
+use super::ops::{plan, shard_of};
 use super::{ANSWER_MS, COORDINATORS, World};
 
 /// The replies of each shard.
@@ -66,7 +66,42 @@ fn unknown(id: RequestId) -> Error {
     }
 }
 
+/// Only the sessions of clients have high bits.
+fn is_clients(number: Number) -> bool {
+    number.id.session >> 64 != 0
+}
+
 impl World {
+    /// As `Records::close_shortcut`, without moves of slots.
+    pub async fn close_shortcut(self: &Rc<Self>, job: &Job) -> Result<Option<Outcome>> {
+        let (number, key) = (
+            job.number.expect("a number"),
+            Optimistic::record_key(&job.request.commands),
+        );
+        let (shard, deadline) = (shard_of(&key), self.now() + self.profile.timeout);
+        let request = Request {
+            id: Some(number.id),
+            below: number.below,
+            deadline,
+            body: Body::Run {
+                commands: Vec::new(),
+                terms: vec![Condition::Pending { key, delivery: None }].into(),
+                mode: Mode::Together,
+            },
+        };
+        match self.ask(GroupId::Shard(shard), request, deadline, |_| true).await {
+            Some(Response::Replies(replies)) => {
+                self.count("records found on the shortcut");
+                Ok(Some(recorded(job, [(shard, replies)].into())))
+            }
+            Some(Response::Conflict | Response::Failed(_) | Response::Refused(Refusal::Deadline)) => {
+                self.count("shortcuts closed");
+                Ok(None)
+            }
+            _ => Err(unknown(number.id)),
+        }
+    }
+
     pub fn some_coordinator(&self) -> GroupId {
         GroupId::Coordinator(self.below(COORDINATORS.into()) as u16)
     }
@@ -104,11 +139,20 @@ impl World {
         Ok(Some((all, unchanged)))
     }
 
-    /// Commits the work of a single shard as one log entry.
-    pub async fn write(self: &Rc<Self>, gateway: &Gateway, commit: &Commit, strict: bool) -> Result<Ended> {
+    /// Commits the work of a single shard as one log entry, under a client's number if it has its `own`.
+    pub async fn write(
+        self: &Rc<Self>,
+        gateway: &Gateway,
+        own: Option<Number>,
+        commit: &Commit,
+        strict: bool,
+    ) -> Result<Ended> {
         let (&shard, work) = commit.work.first_key_value().expect("one shard has work");
         let (Work { commands, terms }, group) = (work.clone(), GroupId::Shard(shard));
-        let (Number { id, below, .. }, deadline) = (gateway.number(group), self.now() + self.profile.timeout);
+        let (Number { id, below, .. }, deadline) = (
+            own.unwrap_or_else(|| gateway.number(group)),
+            self.now() + self.profile.timeout,
+        );
         let body = Body::Run {
             commands,
             terms,
@@ -168,7 +212,7 @@ impl World {
             asks += 1;
         }
         // A refusal is final only if no other copy of the transaction can be under way.
-        let is_final = answer.is_some() && asks == 1 && !number.is_clients;
+        let is_final = answer.is_some() && asks == 1 && !is_clients(number);
         let replies = match &answer {
             Some(Answer::Committed(participants)) => Some(by_shard(participants.clone())),
             _ if is_final => None,

@@ -16,7 +16,7 @@ use super::commits::Replies;
 use super::groups::place_of;
 use super::ops::{Op, number_of, plan, shard_of};
 use super::tasks::{Process, Slot};
-use super::{ANSWER_MS, HEALING_MS, World};
+use super::{ANSWER_MS, HEALING_MS, SHARDS, World};
 
 /// A set of keys, with one bit for each.
 type KeySet = u16;
@@ -80,7 +80,7 @@ impl Gateway {
             id,
             below,
             coordinator,
-            is_clients: false,
+            may_have_copies: false,
         }
     }
 
@@ -123,10 +123,6 @@ impl Situation for GatewayView<'_> {
             .all(|key| self.0.is_led(GroupId::Shard(shard_of(key))))
     }
 
-    fn is_contended(&self, _: &Execution) -> bool {
-        self.0.chance(self.0.profile.scripted / 3)
-    }
-
     fn plan(&self, request: &Execution) -> Option<Plan> {
         plan(&request.commands, &request.conditions)
     }
@@ -166,9 +162,10 @@ impl Driver for Serving<'_> {
     async fn attempt(&mut self) -> Next {
         let (world, gateway, job) = (self.world, self.gateway, &mut self.ticket.job);
         let route = job.classify(&GatewayView(world));
-        let may_leave = route == (Route::Compute { is_alone: false })
-            && !job.stays
-            && job.request.transactions.is_empty();
+        if job.has_to_close_shortcut() {
+            return Next::Again;
+        }
+        let may_leave = route == (Route::Compute { is_alone: false }) && !job.stays;
         if !(may_leave && world.chance(world.profile.forwarded)) {
             return world.try_here(gateway, &mut self.ticket, route).await;
         }
@@ -176,7 +173,7 @@ impl Driver for Serving<'_> {
             .number
             .unwrap_or_else(|| gateway.number(world.some_coordinator()));
         let forwarded = world.forward(gateway, &self.ticket, number).await;
-        let next = self.ticket.job.after_forwarding(forwarded);
+        let next = self.ticket.job.after_forwarding(number, forwarded);
         if next == Next::LookUp {
             self.unanswered = Some(number);
         } else {
@@ -191,6 +188,14 @@ impl Driver for Serving<'_> {
 
     async fn has_lost(&mut self) -> bool {
         self.world.hold(&self.ticket.job.request.conditions).await == Ok(false)
+    }
+
+    async fn close_shortcut(&mut self) -> Result<Option<Outcome>> {
+        let recorded = self.world.close_shortcut(&self.ticket.job).await?;
+        if let Some(number) = self.unanswered.take_if(|_| recorded.is_some()) {
+            self.gateway.finish(number.id);
+        }
+        Ok(recorded)
     }
 
     async fn settle(&mut self, _: Option<&Error>) -> Result<Option<Outcome>> {
@@ -309,7 +314,7 @@ impl World {
             .fold(0, |all, key| all | 1 << number_of(key));
         gateway.waiting.borrow_mut().insert(ticket.order, keys);
         let finds_keys = ticket.ops.iter().any(|op| matches!(op, Op::Find(_))) && self.chance(300);
-        let needs = job.needs(finds_keys, shard_of);
+        let needs = job.needs(finds_keys, SHARDS, shard_of);
         if gateway
             .scheduler
             .borrow_mut()

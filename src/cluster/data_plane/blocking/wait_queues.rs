@@ -1,4 +1,4 @@
-//! The wait queues of one shard's keys: blocked clients, and transactions that take turns at a contended key.
+//! The wait queues of one shard's keys, for blocked clients.
 //! Decides which of them are called when a key is written. Does no I/O; `blocked_clients.rs` runs it at the shard's
 //! leader.
 //!

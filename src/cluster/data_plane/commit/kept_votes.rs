@@ -21,13 +21,15 @@ use quorate_machine::{Body, Read, Request, Seen, Shard};
 use quorate_raft::{Group, Groups};
 
 const EVERY: Duration = Duration::from_millis(100);
+/// So few votes are worth a log entry only in every tenth round.
+const FEW: usize = 16;
 /// Time for a coordinator to answer.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Runs until the runtime ends.
 pub(crate) async fn run(groups: Arc<Groups>, router: Router) {
     let mut tick = tokio::time::interval(EVERY);
-    loop {
+    for is_thorough in (0..10).map(|round| round == 0).cycle() {
         tick.tick().await;
         tick.reset_after(until_beat(EVERY));
         let led = groups.all().into_iter().filter(quorate_raft::Group::is_leader);
@@ -35,6 +37,9 @@ pub(crate) async fn run(groups: Arc<Groups>, router: Router) {
             .flat_map(|group| {
                 let kept = group.peek(|machine| machine.as_shard().map(by_coordinator).unwrap_or_default());
                 kept.into_iter()
+                    .filter(move |(_, attempts)| {
+                        is_thorough || attempts.len() > FEW.min(FORGET_ASKS_MAX.get() - 1)
+                    })
                     .map(move |(coordinator, attempts)| (group.clone(), coordinator, attempts))
             })
             .collect();

@@ -3,8 +3,6 @@
 //! A connection has room for this future at all times, and each request writes all of it that it uses. So only the route of independent
 //! commands is part of it, and all else is boxed.
 
-use std::time::Duration;
-
 use tokio::time::Instant;
 
 use super::Executor;
@@ -18,9 +16,6 @@ use quorate_host::BoxFuture;
 use quorate_machine::Command;
 use quorate_txn::{Driver, Job, Next, Outcome, Route, Tried};
 
-/// A home runs a job again only for so long, since only its gateway knows whether the client still waits.
-const GUEST_RETRIES: Duration = Duration::from_millis(500);
-
 pub(super) struct Serving<'a> {
     executor: &'a Executor,
     pub job: Job,
@@ -28,7 +23,7 @@ pub(super) struct Serving<'a> {
     pub unchanged: Unchanged,
     /// Independent commands that were taken from the job, because their keys have moved to other shards than those before them.
     pub left: Vec<Command>,
-    /// There from the first attempt in a batch or at a home on. It has the job only during an attempt.
+    /// There from the first attempt in a batch or at a leader on. It has the job only during an attempt.
     pub scheduled: Option<Box<Scheduled>>,
     unanswered: Option<Box<Unanswered>>,
 }
@@ -39,10 +34,9 @@ impl Driver for Serving<'_> {
     }
 
     async fn attempt(&mut self) -> Next {
-        let was_computed = self.job.is_computed();
-        let route = self.job.classify(&*self.executor.situation);
+        let route = self.job.classify(&*self.executor.planner);
         let Route::Each { shard, count } = route else {
-            return self.attempt_planned(route, was_computed).await;
+            return self.attempt_planned(route).await;
         };
         let (independent, commands) = (&self.executor.independent, &mut self.job.request.commands);
         if count < commands.len() {
@@ -77,6 +71,20 @@ impl Driver for Serving<'_> {
         Box::pin(conflicts.has_lost(self.limit.context, &self.job.request.conditions))
     }
 
+    fn close_shortcut(&mut self) -> impl Future<Output = Result<Option<Outcome>>> {
+        Box::pin(async move {
+            let closed = self
+                .executor
+                .records
+                .close_shortcut(self.limit.context, &self.job)
+                .await;
+            if let Some(unanswered) = self.unanswered.take_if(|_| closed != Ok(None)) {
+                self.executor.forwarder.end_look_up(*unanswered, closed.is_ok());
+            }
+            closed
+        })
+    }
+
     fn settle(&mut self, error: Option<&Error>) -> impl Future<Output = Result<Option<Outcome>>> {
         let (executor, context, job) = (self.executor, self.limit.context, &self.job);
         let unanswered = self.unanswered.take();
@@ -102,11 +110,13 @@ impl<'a> Serving<'a> {
         }
     }
 
-    fn attempt_planned(&mut self, route: Route, was_computed: bool) -> BoxFuture<'_, Next> {
+    fn attempt_planned(&mut self, route: Route) -> BoxFuture<'_, Next> {
         Box::pin(async move {
+            if self.job.has_to_close_shortcut() {
+                return Next::Again;
+            }
             let asked = WriteOptions::of(&self.job.request, &mut self.limit);
             if self.job.is_computed() && !self.job.is_guest() {
-                self.job.is_alone |= !was_computed && self.executor.planner.is_split(&self.job);
                 self.executor.key_turns.let_pass_if_read(&mut self.job);
             }
             match route {
@@ -136,7 +146,7 @@ impl<'a> Serving<'a> {
         job.after(tried, Instant::now() >= asked.deadline)
     }
 
-    /// Sends the job to the home of its keys, or through the scheduler here.
+    /// Sends the job to the leader of its keys, or through the scheduler here.
     async fn attempt_with_others(&mut self, asked: &WriteOptions<'_>) -> Result<Next> {
         let Executor {
             batches,
@@ -145,18 +155,16 @@ impl<'a> Serving<'a> {
             ..
         } = self.executor;
         let (context, began, deadline) = (asked.context, asked.began, asked.deadline);
-        if self.job.is_guest() && began.elapsed() > GUEST_RETRIES {
-            return Err(Error::Retry("its gateway has to try the job again".into()));
-        }
-        let new = || batches.scheduled(context, &self.job, Span { began, deadline });
+        let new = || batches.scheduled(context, &self.job, Span { began, deadline }, None);
         let mut one = self.scheduled.take().unwrap_or_else(new);
         one.job = std::mem::take(&mut self.job);
         let next;
-        if let Some(home) = forwarder.home_of(context, &one.job) {
+        if let Some(home) = forwarder.home_of(context, &one) {
             let unanswered;
             (next, unanswered) = Box::pin(forwarder.forward(asked, &mut one, home)).await;
             self.unanswered = unanswered.map(Box::new);
         } else {
+            one.job.is_alone |= records.planner.is_split(&one.job);
             if let Some(number) = one.job.number.filter(|_| !one.job.is_guest()) {
                 let open = &records.writer.open_sessions;
                 open.note(number.id.session, number.coordinator);

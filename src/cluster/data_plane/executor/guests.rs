@@ -1,4 +1,4 @@
-//! Runs the jobs that other gateways have forwarded to this node, the home of their keys (`batches/forward.rs`).
+//! Runs the jobs that other gateways have forwarded to this node, the leader of their keys (`batches/forward.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -15,14 +15,15 @@ use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::scripts::Scripts;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::visits::{Visit, Visited};
-use quorate_base::fail_point;
+use quorate_base::{Error, GroupId, fail_point};
 use quorate_machine::Command;
 use quorate_machine::commands::Guard;
-use quorate_txn::{Execution, Forwarded, Job, Outcome};
+use quorate_txn::{Execution, Forwarded, Job, Outcome, Transaction};
 
 /// The request that a home runs, still without its commands.
-fn request_of(visit: &Visit) -> Execution {
+fn request_of(visit: &Visit, transactions: Vec<Transaction>) -> Execution {
     Execution {
+        transactions,
         conditions: visit.conditions.clone(),
         // A visit has no `id`, so `exec` also stands for a client's number: either keeps a command from blocking.
         exec: visit.never_waits,
@@ -44,31 +45,58 @@ pub(crate) struct Guests {
 }
 
 impl Guests {
-    /// Runs a forwarded job. The answer has its outcome, and what was sent to groups for it, for the gateway's slow log.
-    pub(crate) async fn host(self: Arc<Self>, visit: Visit) -> Visited {
-        let (planner, context) = (&*self.executor.planner, Context::default());
-        let deadline = Instant::now() + home_timeout(planner);
+    /// Runs a job that was forwarded to the leader of `shard`. The answer has its outcome, and what was sent to groups for it, for the
+    /// gateway's slow log.
+    pub(crate) async fn host(
+        self: Arc<Self>,
+        shard: GroupId,
+        visit: Visit,
+        transactions: Vec<Transaction>,
+    ) -> Visited {
+        let Executor { planner, batches, .. } = &*self.executor;
+        // The gateway then runs it, and so learns who leads.
+        if !planner.router.group(shard).is_some_and(|group| group.is_leader()) {
+            return Visited::RETURNED;
+        }
+        let (context, deadline) = (Context::default(), Instant::now() + home_timeout(planner));
         let mut limit = TimeLimit::until(planner, &context, deadline);
-        let one = match self.admit(&context, visit, limit.span(Duration::ZERO)) {
+        let (request, is_denied) = (request_of(&visit, transactions), Arc::default());
+        let one = match self.admit(&context, (visit, request), limit.span(Duration::ZERO), &is_denied) {
             Ok(one) => one,
             Err(refused) => return refused,
         };
         fail_point!("home-visited", |_| std::process::abort());
+        let reading = (!one.profile.writes).then(|| one.job.request.commands.clone());
         // By then the gateway has stopped waiting.
-        let ended = timeout_at(deadline, self.executor.execute_guest(one, limit)).await;
-        let forwarded = ended.map_or(Forwarded::Unknown, Forwarded::of);
+        let end = deadline + batches.settings.script_time_limit();
+        let forwarded = match timeout_at(end, self.executor.execute_guest(one, limit)).await {
+            // A denied call and the end of this node stop a script too, but then it may run again.
+            Ok(Err(Error::Invalid(why)))
+                if Error::Invalid(why.clone()) == batches.attempts.runner.killed()
+                    && !is_denied.load(Ordering::Relaxed)
+                    && !self.scripts.is_stopped() =>
+            {
+                Forwarded::Killed(why)
+            }
+            ended => ended.map_or(Forwarded::Unknown, Forwarded::of),
+        };
         if matches!(forwarded, Forwarded::Ended(Outcome::Replies(_))) {
             fail_point!("home-committed", |_| std::process::abort());
         }
-        Visited::Ended(forwarded, context.sent.shared().to_vec())
+        let has_read = reading.is_some_and(|commands| !batches.profiles.of(&commands).writes);
+        match (forwarded, context.sent.shared().to_vec()) {
+            (Forwarded::Ended(Outcome::Replies(replies)), sent) if has_read => Visited::Read(replies, sent),
+            (forwarded, sent) => Visited::Ended(forwarded, sent),
+        }
     }
 
     /// Makes a job of a visit, with the texts of its scripts and the rights of its user.
     fn admit(
         &self,
         context: &Context,
-        visit: Visit,
+        (visit, mut request): (Visit, Execution),
         span: Span,
+        is_denied: &Arc<AtomicBool>,
     ) -> std::result::Result<Box<Scheduled>, Visited> {
         let complete = |(mut command, database): (Command, u16)| {
             if let Some(eval) = command.eval_mut() {
@@ -81,17 +109,19 @@ impl Guests {
             }
             Some(command)
         };
-        let mut request = request_of(&visit);
         let commands: Option<_> = visit.commands.into_iter().map(complete).collect();
         request.commands = commands.ok_or(Visited::NeedsScripts)?;
         let job = Job::forwarded(request, visit.number, visit.keys);
-        let mut one = self.executor.batches.scheduled(context, &job, span);
+        let mut one = self
+            .executor
+            .batches
+            .scheduled(context, &job, span, Some(visit.gateway));
         // `scheduled` leaves the job empty.
         one.job = job;
-        (one.seed, one.gateway) = (visit.seed, visit.gateway);
+        one.seed = visit.seed;
         if let (Some(user), Some(running)) = (visit.user, &one.running) {
-            let guard = self.guest_guard(user, Arc::clone(&running.stop));
-            let guard = guard.ok_or(Visited::Ended(Forwarded::Returned, Vec::new()))?;
+            let guard = self.guest_guard(user, [&running.stop, is_denied].map(Arc::clone));
+            let guard = guard.ok_or(Visited::RETURNED)?;
             for command in &mut one.job.request.commands {
                 if let Some(eval) = command.eval_mut() {
                     eval.guard = Some(guard.clone());
@@ -101,14 +131,18 @@ impl Guests {
         Ok(one)
     }
 
-    /// A guard that stops a script at the first call that its user may not make. The script then runs at its gateway, which logs the
+    /// A guard that stops a script at the first call that its user may not make, by setting the `flags`. The script then runs at its gateway, which logs the
     /// refusal with the client. `None` if the user isn't known here.
-    fn guest_guard(&self, user: Bytes, stop: Arc<AtomicBool>) -> Option<Guard> {
+    fn guest_guard(&self, user: Bytes, flags: [Arc<AtomicBool>; 2]) -> Option<Guard> {
         let rights = self.guards.get()?(&self.users, &user)?;
         Some(Guard::new(user, move |command, calls| {
             let checked = rights.check(command);
             // `calls` is false if the script only asks whether it may call the command.
-            stop.fetch_or(calls && checked.is_err(), Ordering::Relaxed);
+            if calls && checked.is_err() {
+                for flag in &flags {
+                    flag.store(true, Ordering::Relaxed);
+                }
+            }
             checked
         }))
     }
@@ -120,7 +154,7 @@ mod tests {
     use crate::data_plane::executor::batches::forward::visit_of;
     use crate::data_plane::profiles::ScriptProfile;
     use crate::rpc::messages::PeerRequest;
-    use quorate_base::{GroupId, RequestId};
+    use quorate_base::RequestId;
     use quorate_machine::commands;
     use quorate_txn::Number;
 
@@ -131,7 +165,7 @@ mod tests {
             id,
             below: 1,
             coordinator: GroupId::Coordinator(0),
-            is_clients: false,
+            may_have_copies: false,
         };
         let spec = commands::find(b"brpoplpush").expect("a command");
         let command = commands::parse(spec, &["a", "b", "0"].map(Bytes::from)).expect("valid");
@@ -160,12 +194,12 @@ mod tests {
                 reservation: None,
                 gateway: 1,
             };
-            let PeerRequest::Visit(visit) = visit_of(&one, number, 0) else {
+            let PeerRequest::Job(visit, _) = visit_of(&one, number, 0) else {
                 unreachable!("it makes a visit")
             };
             let at_home = Execution {
                 commands: one.job.request.commands,
-                ..request_of(&visit)
+                ..request_of(&visit, Vec::new())
             };
             assert_eq!(at_home.yields_after(0), yields, "{exec} {id:?}");
         }

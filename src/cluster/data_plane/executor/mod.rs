@@ -8,11 +8,11 @@
 //! |---|---|---|
 //! | `interactive/` | `DraftReads`, `Drafts` | run the commands between `BEGIN` and `COMMIT` |
 //! | here | `Executor`, `Guests` | drive the requests of this node's clients, and those that other gateways have forwarded |
-//! | `batches/` | `GroupTurns`, `Reservations`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
-//! | `computed/` | `Functions`, `Fetcher`, `Surroundings`, `Runner` | run jobs at the gateway |
-//! | here | `KeyTurns`, `Conflicts` | take turns on disputed keys, and find transactions that have lost already |
+//! | `batches/` | `Reservations`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
+//! | `computed/` | `Functions`, `Fetcher`, `Surroundings`, `Runner` | run jobs outside the log |
+//! | here | `Losers`, `KeyTurns`, `Conflicts` | take turns on disputed keys, and find transactions that have lost already |
 //! | `shards/` | `Bundles`, `Reader`, `Settler`, `Writer`, `Records`, `Plans`, `Independent` | send requests to groups |
-//! | here | `Planner`, `ClusterTime`, `LiveSituation`, `Waiters` | tell what the node knows |
+//! | here | `Planner`, `ClusterTime`, `Waiters` | tell what the node knows |
 
 pub(crate) mod batches;
 pub(crate) mod computed;
@@ -21,9 +21,10 @@ pub(crate) mod context;
 mod driver;
 pub(crate) mod guests;
 pub(crate) mod interactive;
+pub(crate) mod losers;
 pub(crate) mod planner;
 pub(crate) mod shards;
-pub(crate) mod situation;
+mod situation;
 pub(crate) mod time;
 mod time_limit;
 pub(crate) mod turns;
@@ -41,20 +42,18 @@ use self::planner::Planner;
 use self::shards::independent::Independent;
 use self::shards::plans::Plans;
 use self::shards::records::Records;
-use self::situation::LiveSituation;
 use self::time_limit::TimeLimit;
-use self::turns::KeyTurns;
+use self::turns::{KeyTurns, written_by};
 use crate::data_plane::jobs::Scheduled;
 use quorate_base::{Reply, Result};
 use quorate_host::BoxFuture;
-use quorate_machine::Command;
-use quorate_txn::{Execution, Job, Number, Outcome, serve};
+use quorate_machine::{Command, Rules};
+use quorate_txn::{Execution, Job, Number, Outcome, Sending, serve};
 
 pub(crate) struct Executor {
     pub conflicts: Arc<Conflicts>,
     pub key_turns: Arc<KeyTurns>,
     pub planner: Arc<Planner>,
-    pub situation: Arc<LiveSituation>,
     pub records: Arc<Records>,
     pub plans: Arc<Plans>,
     pub independent: Arc<Independent>,
@@ -81,13 +80,17 @@ impl Executor {
     pub(crate) fn execute<'a>(
         &'a self,
         context: &'a Context,
-        request: Execution,
+        mut request: Execution,
     ) -> BoxFuture<'a, Result<Outcome>> {
+        // A repeat might reach a node of 0.4.0, which doesn't close the shortcut.
+        if request.sending == Sending::First && self.planner.agreed_rules() < Rules::SHARD_MEMBERS {
+            request.sending = Sending::Unmarked;
+        }
         let number = request.id.map(|(id, below)| Number {
             id,
             below,
             coordinator: self.planner.coordinator_of(id),
-            is_clients: true,
+            may_have_copies: request.sending != Sending::First,
         });
         Box::pin(async move {
             let mut serving = Serving::new(
@@ -98,8 +101,15 @@ impl Executor {
             // Never forward a tracking client's script: only this node can register the keys that it reads, or invalidations would be lost.
             serving.job.stays = context.tracking.is_some();
             let result = serve(&mut serving).await;
-            if serving.job.request.exec && result == Ok(Outcome::Conflict) {
-                self.conflicts.note_lost(&serving.job.request);
+            let request = &serving.job.request;
+            match result {
+                _ if !request.exec || request.conditions.is_empty() => {}
+                Ok(Outcome::Conflict) => {
+                    let written = written_by(request.commands.iter());
+                    let (conditions, losses) = (&request.conditions, request.losses);
+                    Box::pin(self.conflicts.note_lost(context, conditions, &written, losses)).await;
+                }
+                _ => self.key_turns.losers.note_win(&request.conditions),
             }
             result
         })
@@ -137,7 +147,7 @@ impl Executor {
         })
     }
 
-    /// Runs a job that another gateway has forwarded, because this node batches the jobs on its contended keys (`batches/forward.rs`).
+    /// Runs a job that another gateway has forwarded, because this node leads its keys (`batches/forward.rs`).
     async fn execute_guest(&self, mut one: Box<Scheduled>, limit: TimeLimit<'_>) -> Result<Outcome> {
         let mut serving = Serving::new(self, std::mem::take(&mut one.job), limit);
         serving.scheduled = Some(one);

@@ -94,7 +94,8 @@ impl Planner {
             2 * replicas.iter().filter(is_there).count() > replicas.len()
         };
         let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
-        shards.iter().all(serves) && has_majority(self.coordinator_near(shards.iter().copied(), 0))
+        shards.iter().all(serves)
+            && has_majority(self.coordinator_near(shards.iter().copied(), self.router.me(), 0))
     }
 
     /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.
@@ -103,20 +104,20 @@ impl Planner {
         coordinator_among(id, self.config.cluster.coordinators)
     }
 
-    /// Chooses the coordinator of any other transaction over `shards`. Each coordinator is one task, so a node with many threads spreads
-    /// transactions over several by their `hash`.
-    pub(crate) fn coordinator_near(&self, shards: impl Iterator<Item = u16>, hash: u64) -> GroupId {
+    /// Chooses the coordinator of any other transaction over `shards` that `sender` commits. Each coordinator is one task, so a node with
+    /// many threads spreads transactions over several by their `hash`.
+    pub(crate) fn coordinator_near(
+        &self,
+        shards: impl Iterator<Item = u16>,
+        sender: NodeId,
+        hash: u64,
+    ) -> GroupId {
         let pick = hash as usize
             % self
                 .config
                 .threads_of(self.router.me())
                 .div_ceil(THREADS_PER_COORDINATOR);
-        GroupId::Coordinator(self.router.nearest_coordinator(shards, pick))
-    }
-
-    /// The node that is the home of this group of contended keys.
-    pub(crate) fn home_node(&self, group: &[u8]) -> NodeId {
-        self.router.leader(GroupId::Shard(self.ring().shard_of(group)))
+        GroupId::Coordinator(self.router.nearest_coordinator(shards, sender, pick))
     }
 
     /// Whether slots have ever moved, by this ring.
@@ -171,7 +172,9 @@ impl Planner {
 
     /// Whether to read only the elements that the job's command moves. If all values are here, that gains nothing.
     pub(crate) fn is_split(&self, job: &Job) -> bool {
-        Optimistic::split(&job.request.commands).is_some()
+        // Once all nodes run commands on their own values, that needs no commit of its own.
+        self.agreed_rules() < Rules::REMOTE_VALUES
+            && Optimistic::split(&job.request.commands).is_some()
             && !job.keys.iter().all(|key| self.has_replica_of(key))
     }
 

@@ -1,12 +1,12 @@
 //! Takes turns on disputed keys, at the leaders of their shards (`txn/sequencer/turns.rs`).
 //!
 //! ```text
-//!  WATCH or scripts keep losing on a key ─▶ all nodes list it as disputed ─▶ each transaction on it first waits for a turn
-//!                                                  └── renewed whenever a WATCH that had to wait commits
+//!  transactions keep losing on a key ─▶ all nodes list it as disputed ─▶ each transaction on it first waits for a turn
+//!                                              └── renewed whenever a WATCH that had to wait commits
 //! ```
 //!
 //! A connection's turn lasts from `WATCH` to `EXEC` (`watching.rs`), and a batch's for one attempt. Whoever gets no turn in time goes on
-//! without one, so turns only ever cost time.
+//! without one, so turns only ever cost time. `conflicts.rs` decides when keys become disputed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,25 +16,28 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::context::Context;
+use super::losers::Losers;
 use super::planner::Planner;
 use super::waiters::Waiters;
-use crate::data_plane::blocking::disputes::Disputes;
+use crate::data_plane::disputes::{Disputes, of_overruns, of_shard};
 use crate::rpc::messages::{Failure, PeerReply, PeerRequest};
 use crate::rpc::payloads::WaiterId;
 use crate::rpc::router::Router;
 use crate::rpc::sent::Wait;
 use crate::settings::{Setting, Settings};
-use quorate_base::limits::TURN_WAIT_MS;
+use quorate_base::limits::{RESERVED_MS_MAX, TURN_WAIT_MS};
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_machine::commands::Touches;
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Condition};
 use quorate_txn::Job;
 
-/// A loss on more keys makes none of them disputed.
+/// If more keys become disputed at once, their shards do instead.
 pub(super) const KEYS_MAX: usize = 64;
 /// What a leader adds to a turn's time, for the reads and the commit of its holder.
 const COMMIT: Duration = Duration::from_millis(200);
+/// The hash on which jobs that read all keys take turns with each other, at the first shard.
+const ALL_KEYS: u64 = u64::MAX;
 /// Time for a node to hear of a dispute, or of the end of a turn.
 const TELL: Duration = Duration::from_millis(200);
 
@@ -42,14 +45,13 @@ pub struct KeyTurns {
     pub(crate) router: Router,
     pub(crate) settings: Settings,
     pub(crate) disputes: Arc<Disputes>,
-    /// Counts the turns of this node's connections that have run out, as if they were losses.
-    pub(crate) overruns: Arc<Disputes>,
+    pub(crate) losers: Losers,
     pub(crate) planner: Arc<Planner>,
     pub(crate) waiters: Arc<Waiters>,
 }
 
-/// The hashes of disputed keys, by their shards.
-pub(super) type Disputed = BTreeMap<u16, Vec<u64>>;
+/// The hashes of keys, each behind its shard.
+pub(super) type Hashes = BTreeSet<(u16, u64)>;
 
 /// A turn on some keys. It ends when this is dropped.
 pub struct Turn {
@@ -83,12 +85,14 @@ impl Drop for Turn {
     }
 }
 
-/// Whether `WATCH` or a read after `BEGIN` has set this condition. The others, such as `LOCKCHECK` and `IFEQ`, come with no turn.
-pub(super) fn is_of_watch(condition: &Condition) -> bool {
-    !matches!(
-        condition,
-        Condition::Held { .. } | Condition::Pending { .. } | Condition::Value { .. }
-    )
+/// Whether a condition stands for something that its client has read: by `WATCH`, after `BEGIN`, or to compare it in its `EXEC`. The others,
+/// such as `LOCKCHECK`, come with no turn.
+pub(super) fn is_of_read(condition: &Condition) -> bool {
+    match condition {
+        Condition::Held { .. } | Condition::Pending { .. } => false,
+        Condition::Value { .. } => condition.compared_key().is_some(),
+        _ => true,
+    }
 }
 
 fn named_by(command: &Command) -> impl Iterator<Item = &Bytes> {
@@ -111,34 +115,34 @@ pub(super) fn written_by<'a>(commands: impl Iterator<Item = &'a Command>) -> BTr
 }
 
 impl KeyTurns {
-    /// How long a connection may keep a turn before its `EXEC`. Zero: there are no turns.
+    /// How long a connection may keep a turn before its `EXEC`. Zero: only batches take turns.
     pub(super) fn limit(&self) -> Duration {
         Duration::from_millis(self.settings.get(Setting::WatchTurnLimit))
     }
 
-    fn are_on(&self) -> bool {
-        !self.limit().is_zero() && !mutant::is(Mutant::NobodyTakesTurns)
-    }
-
     /// Whether any key is disputed.
     pub(super) fn are_needed(&self) -> bool {
-        !self.disputes.are_over() && self.are_on()
+        !self.disputes.are_over() && !mutant::is(Mutant::NobodyTakesTurns)
     }
 
-    pub(super) fn disputed<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Disputed {
-        let mut keys: Vec<_> = keys.map(|key| (key_hash(key), key)).collect();
-        self.disputes.keep_disputed(&mut keys);
-        keys.sort_unstable();
-        keys.dedup();
-        let (ring, mut disputed) = (self.planner.ring(), Disputed::new());
-        for (hash, key) in keys {
-            disputed.entry(ring.shard_of(key)).or_default().push(hash);
-        }
-        disputed
+    pub(super) fn hashes<'a>(
+        &self,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) -> impl Iterator<Item = (u16, u64)> {
+        let ring = self.planner.ring();
+        keys.map(move |key| (ring.shard_of(key), key_hash(key)))
+    }
+
+    pub(super) fn is_disputed(&self, &(shard, key): &(u16, u64)) -> bool {
+        self.disputes.is_disputed(of_shard(shard)) || self.disputes.is_disputed(key)
+    }
+
+    pub(super) fn disputed<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Hashes {
+        self.hashes(keys).filter(|key| self.is_disputed(key)).collect()
     }
 
     fn is_any_disputed<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> bool {
-        !self.disputed(keys).is_empty()
+        self.hashes(keys).any(|key| self.is_disputed(&key))
     }
 
     /// Sets and returns [`Job::needs_turn`]. A job that watches a disputed key has had its chance: it would only wait for that to change.
@@ -147,12 +151,14 @@ impl KeyTurns {
             .request
             .conditions
             .iter()
-            .filter(|one| is_of_watch(one))
+            .filter(|one| is_of_read(one))
             .filter_map(Condition::key);
         job.needs_turn = self.are_needed()
             && !job.skips_batches
             && !job.request.only_reads()
-            && !self.is_any_disputed(watched)
+            && !watched
+                .map(|key| key_hash(key))
+                .any(|key| self.disputes.is_disputed(key))
             && self.is_any_disputed(keys_of(job))
             && !mutant::is(Mutant::BatchesOvertakeTurns);
         job.needs_turn
@@ -169,12 +175,50 @@ impl KeyTurns {
         let jobs = || jobs.iter().filter(|(job, _)| job.needs_turn);
         let disputed = self.disputed(jobs().flat_map(|(job, _)| keys_of(job)));
         // They may have waited for other batches already.
-        self.take(context, disputed, jobs().map(|(_, arrived)| *arrived).min()?)
+        let since = jobs().map(|(_, arrived)| *arrived).min()?;
+        let may_be_slow = jobs().any(|(job, _)| job.is_alone);
+        self.take_patiently(context, &disputed, since, may_be_slow).await
+    }
+
+    /// Waits for a turn among the jobs that read all keys.
+    pub(super) async fn take_on_all_keys(&self, context: &Context, since: Instant) -> Option<Turn> {
+        self.take_patiently(context, &[(0, ALL_KEYS)].into(), since, true)
             .await
     }
 
-    /// Waits for a turn, at the place of one that has waited `since` then. `None`: it hasn't come in time.
-    pub(super) async fn take(&self, context: &Context, disputed: Disputed, since: Instant) -> Option<Turn> {
+    /// Waits for as long as a script that is ahead may run. It asks anew for each [`TURN_WAIT_MS`], so that the turns of a gateway that
+    /// hangs end soon.
+    async fn take_patiently(
+        &self,
+        context: &Context,
+        keys: &Hashes,
+        since: Instant,
+        may_be_slow: bool,
+    ) -> Option<Turn> {
+        let script = self
+            .settings
+            .script_time_limit()
+            .min(Duration::from_millis(RESERVED_MS_MAX));
+        let (give_up, needs) = (Instant::now() + script, script * u32::from(may_be_slow));
+        loop {
+            let asked = Instant::now();
+            let turn = self.take(context, keys, since, needs).await;
+            let is_refused = asked.elapsed() < Duration::from_millis(TURN_WAIT_MS);
+            if turn.is_some() || is_refused || asked >= give_up || context.callers.are_abandoned() {
+                return turn;
+            }
+        }
+    }
+
+    /// Waits for a turn, at the place of one that has waited `since` then. Its holder `needs` so long before its commit. `None`: it hasn't
+    /// come in time.
+    pub(super) async fn take(
+        &self,
+        context: &Context,
+        keys: &Hashes,
+        since: Instant,
+        needs: Duration,
+    ) -> Option<Turn> {
         let began = Instant::now();
         let mut turn = Turn {
             router: self.router.clone(),
@@ -182,13 +226,15 @@ impl KeyTurns {
             asked: Vec::new(),
             contended: Vec::new(),
         };
+        let mut by_shard = BTreeMap::<u16, Vec<u64>>::new();
+        for &(shard, key) in keys {
+            by_shard.entry(shard).or_default().push(key);
+        }
         let (give_up, mut is_granted) = (began + Duration::from_millis(TURN_WAIT_MS), true);
         // In ascending order, so that no two turns wait for each other.
-        for (shard, keys) in disputed {
-            is_granted = is_granted
-                && self
-                    .queue_at(GroupId::Shard(shard), keys, (since, give_up), &mut turn)
-                    .await;
+        for (shard, keys) in by_shard {
+            let times = (since, give_up, needs);
+            is_granted = is_granted && self.queue_at(GroupId::Shard(shard), keys, times, &mut turn).await;
         }
         context.sent.note_wait(Wait::Turn, began.elapsed());
         is_granted.then_some(turn)
@@ -199,7 +245,7 @@ impl KeyTurns {
         &self,
         group: GroupId,
         keys: Vec<u64>,
-        (since, give_up): (Instant, Instant),
+        (since, give_up, needs): (Instant, Instant, Duration),
         turn: &mut Turn,
     ) -> bool {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -210,7 +256,7 @@ impl KeyTurns {
                 keys: keys.clone(),
                 waited_us: micros(since.elapsed()),
                 // It may have to wait at further shards.
-                lasts_us: micros(give_up.saturating_duration_since(Instant::now()) + self.limit() + COMMIT),
+                lasts_us: micros(give_up.saturating_duration_since(Instant::now()) + needs + COMMIT),
             };
             turn.asked.push((group, node));
             match tokio::time::timeout_at(give_up, self.router.try_node(node, group, &request)).await {
@@ -225,31 +271,29 @@ impl KeyTurns {
         false
     }
 
-    /// Whether a loss on so many keys counts. Of more, most have had no part in it.
-    pub(super) fn counts_loss_on(&self, count: usize) -> bool {
-        count <= KEYS_MAX && self.are_on()
+    /// Counts a loss on each of these entries of the table.
+    pub(super) fn note_loss(&self, entries: Vec<u64>) {
+        self.tell(self.disputes.note_loss(entries));
     }
 
-    /// Counts a loss on each of these keys.
-    pub(super) fn note_loss<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
-        let keys: Vec<u64> = keys.map(|key| key_hash(key)).collect();
-        if self.counts_loss_on(keys.len()) {
-            self.tell(self.disputes.note_loss(keys));
-        }
-    }
-
-    /// Makes the keys with these hashes disputed at once.
-    pub(super) fn dispute(&self, keys: Vec<u64>) {
-        if self.counts_loss_on(keys.len()) {
-            self.tell(self.disputes.renew(keys));
-        }
+    /// Makes these keys disputed at once.
+    pub(super) fn dispute<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
+        let keys: Hashes = self.hashes(keys).collect();
+        let entry = |&(shard, key): &(u16, u64)| {
+            if keys.len() > KEYS_MAX {
+                of_shard(shard)
+            } else {
+                key
+            }
+        };
+        let entries: BTreeSet<u64> = keys.iter().map(entry).collect();
+        self.tell(self.disputes.renew(Vec::from_iter(entries)));
     }
 
     /// Whether several turns on one of these keys have just run out.
-    pub(super) fn keep_running_out(&self, keys: &Disputed) -> bool {
-        let mut keys: Vec<_> = keys.values().flatten().map(|key| (*key, ())).collect();
-        self.overruns.keep_disputed(&mut keys);
-        !keys.is_empty()
+    pub(super) fn keep_running_out(&self, keys: &Hashes) -> bool {
+        keys.iter()
+            .any(|&(_, key)| self.disputes.is_disputed(of_overruns(key)))
     }
 
     /// Waits for as long as one turn takes. A transaction without one then loses against the holder, and not the other way round. If
@@ -262,6 +306,7 @@ impl KeyTurns {
 
     /// Ends the turn of a `WATCH` that has committed. Turns prevent losses, so only its wait shows that the dispute goes on.
     pub fn end_committed(&self, mut turn: Turn) {
+        turn.contended.truncate(KEYS_MAX);
         self.tell(self.disputes.renew(std::mem::take(&mut turn.contended)));
     }
 

@@ -1,4 +1,4 @@
-//! Puts this node's blocked clients, and its batches that wait for a turn, into the wait queues of their keys.
+//! Puts this node's blocked clients into the wait queues of their keys, and names those who wait for turns.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

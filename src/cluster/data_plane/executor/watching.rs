@@ -14,9 +14,10 @@
 //!
 //! After `BEGIN`, reads take the place of `WATCH`, and they name their keys one after another. For a further disputed key, the transaction
 //! gives up its turn, and asks for one on all its keys, at the place that it had. So nobody waits while holding a turn. Others may commit in
-//! between, but a retry asks for the keys of the lost tries at once.
+//! between, but a retry asks for the keys of the lost try at once (`losers.rs`).
+//!
+//! Nothing tells that a `GET` begins a loop on `EXEC IFEQ`. So that `EXEC` waits for the turn, and if it fails, the retry has the same one.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -25,16 +26,13 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::context::Context;
-use super::turns::{Disputed, KEYS_MAX, KeyTurns, Turn};
+use super::turns::{Hashes, KEYS_MAX, KeyTurns, Turn};
+use crate::data_plane::disputes::of_overruns;
 use quorate_base::{Mutant, mutant};
-use quorate_machine::Condition;
-use quorate_machine::key_table::key_hash;
 
 /// A connection whose turn has run out takes none for this long. It doubles each time, and halves with each turn that it ends itself.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(64);
-/// After 3 lost `EXEC`s in a row, a connection marks the keys that keep changing as disputed, however slow it is and whatever it writes.
-const LOSSES: u8 = 3;
 /// After 4 turns in a row without an `EXEC`, it takes no more. One that reads before its `WATCH` needs two until it gets a retry.
 const UNUSED_MAX: u8 = 4;
 /// A retry is *at once* if it comes within this part of the limit.
@@ -47,17 +45,13 @@ pub struct Watching(Option<Box<State>>);
 #[derive(Default)]
 struct State {
     current: Option<Try>,
-    /// The last try, if it has ended without an `EXEC`.
+    /// The last try, if it has ended without an `EXEC`, or with one that has compared values.
     abandoned: Option<Try>,
     retries_at_once: bool,
     /// Whether its last try has taken less than the limit.
     is_quick: bool,
     unused: u8,
     losses: u8,
-    /// Since its first loss in a row: the last version of each watched key, and whether that differs from the one before.
-    versions: BTreeMap<u64, (Condition, bool)>,
-    /// The keys of the interactive transactions that it has lost in a row.
-    lost_on: BTreeSet<Bytes>,
     /// Since when it has asked in vain. It keeps that place, so it gets to the front of a queue of any length.
     since: Option<Instant>,
     pause: Duration,
@@ -66,12 +60,17 @@ struct State {
 
 /// From a `WATCH` of disputed keys to its end.
 struct Try {
-    keys: Disputed,
+    keys: Hashes,
+    /// For an interactive transaction: its first disputed key, and how often it has asked for a turn.
+    first: u64,
+    asks: usize,
     /// Its place in the queues.
     since: Option<Instant>,
     /// When its wait has ended, or when it was abandoned.
     at: Instant,
     limit: Duration,
+    /// How soon after it was abandoned a retry is at once.
+    window: Duration,
     held: Option<TimedTurn>,
     has_earlier_turn: bool,
     has_waited_in_vain: bool,
@@ -104,10 +103,9 @@ impl State {
     }
 
     /// The turn of the abandoned try, if that has kept it for a retry on these keys.
-    fn resume(&mut self, keys: &Disputed) -> Option<Turn> {
+    fn resume(&mut self, keys: &Hashes) -> Option<Turn> {
         let abandoned = self.abandoned.take()?;
-        self.retries_at_once =
-            abandoned.keys == *keys && abandoned.at.elapsed() <= abandoned.limit / RETRY_PART;
+        self.retries_at_once = abandoned.keys == *keys && abandoned.at.elapsed() <= abandoned.window;
         abandoned.held?.take().filter(|_| self.retries_at_once)
     }
 
@@ -129,39 +127,23 @@ impl State {
         self.is_quick = ended.at.elapsed() <= ended.limit;
         Some((ended, turn))
     }
+}
 
-    fn note_versions(&mut self, conditions: &[Condition]) {
-        if self.versions.len() >= KEYS_MAX {
-            self.versions.clear();
-        }
-        for condition in conditions.iter().take(KEYS_MAX) {
-            let Some(key) = condition.key().map(|key| key_hash(key)) else {
-                continue;
-            };
-            let has_changed = self.versions.get(&key).is_some_and(|(last, _)| last != condition);
-            self.versions.insert(key, (condition.clone(), has_changed));
-        }
-    }
-
-    /// The hashes of those keys that have made it lose.
-    fn losing_on(&self, keys: &[Bytes]) -> Vec<u64> {
-        let has_changed = |key: &u64| {
-            self.versions
-                .get(key)
-                .is_some_and(|(_, has_changed)| *has_changed)
-        };
-        keys.iter().map(|key| key_hash(key)).filter(has_changed).collect()
-    }
+fn are_taken(turns: &KeyTurns) -> bool {
+    turns.are_needed() && !turns.limit().is_zero()
 }
 
 impl Watching {
     /// To be called before a `WATCH` reads the versions of these keys. The turn goes to [`Watching::keep`] after that.
     pub async fn wait(&mut self, turns: &KeyTurns, context: &Context, keys: &[Bytes]) -> Option<Turn> {
-        self.dispute_if_losing(turns, keys);
-        if !turns.are_needed() {
+        if !are_taken(turns) {
             return None;
         }
-        let keys = Some(turns.disputed(keys.iter())).filter(|disputed| !disputed.is_empty())?;
+        self.ask(turns, context, turns.disputed(keys.iter())).await
+    }
+
+    async fn ask(&mut self, turns: &KeyTurns, context: &Context, keys: Hashes) -> Option<Turn> {
+        let &(_, first) = keys.first()?;
         let state = self.0.get_or_insert_default();
         if state.current.is_some() {
             return None;
@@ -174,11 +156,14 @@ impl Watching {
             && (state.is_quick || !turns.keep_running_out(&keys));
         let since = asks.then(|| *state.since.get_or_insert_with(Instant::now));
         if let Some(since) = since {
-            turn = Box::pin(turns.take(context, keys.clone(), since)).await;
+            turn = Box::pin(turns.take(context, &keys, since, turns.limit())).await;
             state.since.take_if(|_| turn.is_some());
         }
         state.current = Some(Try {
             keys,
+            first,
+            asks: 1,
+            window: turns.limit() / RETRY_PART,
             since,
             at: Instant::now(),
             limit: turns.limit(),
@@ -189,73 +174,98 @@ impl Watching {
         turn
     }
 
-    fn dispute_if_losing(&self, turns: &KeyTurns, keys: &[Bytes]) {
-        if let Some(state) = &self.0
-            && state.losses >= LOSSES
-            && !state.is_paused()
-        {
-            turns.dispute(state.losing_on(keys));
-        }
-    }
-
     /// As [`Watching::wait`], before an interactive transaction reads `new` keys in addition to its `earlier` ones.
     pub(super) async fn widen<'a>(
         &mut self,
         turns: &KeyTurns,
         context: &Context,
         new: &'a [Bytes],
-        earlier: impl ExactSizeIterator<Item = &'a Bytes>,
+        earlier: impl Iterator<Item = &'a Bytes>,
     ) -> Option<Turn> {
-        self.dispute_if_losing(turns, new);
-        if !turns.are_needed() {
+        if !are_taken(turns) {
             return None;
         }
-        let disputed = turns.disputed(new.iter());
-        let current = self.0.as_ref().and_then(|state| state.current.as_ref());
-        let is_covered =
-            |key: &u64| current.is_some_and(|it| it.keys.values().any(|keys| keys.contains(key)));
-        if disputed.values().flatten().all(is_covered)
-            || current.is_some() && (earlier.len() >= KEYS_MAX || mutant::is(Mutant::TurnsNeverWiden))
-        {
-            return None;
-        }
-        let state = self.0.get_or_insert_default();
-        if state.current.is_some() {
+        let mut keys = turns.disputed(new.iter());
+        let (mut first, mut asks) = (keys.first()?.1, 0);
+        let (state, may_widen) = (
+            self.0.get_or_insert_default(),
+            !mutant::is(Mutant::TurnsNeverWiden),
+        );
+        if let Some(current) = &state.current {
+            if keys.is_subset(&current.keys) || current.asks >= KEYS_MAX || !may_widen {
+                return None;
+            }
             // Without a turn, it goes on as it is: it has waited long enough, or is too slow.
             drop(state.take_turn()?);
-            state.since = state.current.take().and_then(|narrow| narrow.since);
+            let narrow = state.current.take()?;
+            (state.since, first, asks) = (narrow.since, narrow.first, narrow.asks);
+            keys.extend(narrow.keys);
+        } else {
+            let lost_on = turns.losers.take_keys(first).into_iter().filter(|_| may_widen);
+            keys.extend(
+                turns
+                    .hashes(earlier)
+                    .chain(lost_on)
+                    .filter(|key| turns.is_disputed(key)),
+            );
         }
-        let is_retry =
-            new.iter().any(|key| state.lost_on.contains(key)) && !mutant::is(Mutant::TurnsNeverWiden);
-        let mut all: Vec<Bytes> = earlier.chain(new).cloned().collect();
-        all.extend(state.lost_on.iter().filter(|_| is_retry).cloned());
-        self.wait(turns, context, &all).await
+        let turn = self.ask(turns, context, keys).await;
+        if let Some(current) = self.0.as_mut().and_then(|state| state.current.as_mut()) {
+            (current.first, current.asks) = (first, asks + 1);
+        }
+        turn
     }
 
-    /// To be called when an interactive transaction on these keys has had a conflict.
-    pub(super) fn note_lost<'a>(&mut self, keys: impl Iterator<Item = &'a Bytes>) {
-        self.abandon();
-        self.note_exec(true);
-        let lost_on = &mut self.0.get_or_insert_default().lost_on;
-        if lost_on.len() >= KEYS_MAX {
-            lost_on.clear();
-        }
-        // Copied, because slices would keep the buffers of their requests.
-        lost_on.extend(keys.take(KEYS_MAX).map(|key| Bytes::copy_from_slice(key)));
+    /// The first disputed key of an interactive transaction.
+    pub(super) fn first_key(&self) -> Option<u64> {
+        Some(self.0.as_ref()?.current.as_ref()?.first)
     }
 
-    /// To be called with the versions that a `WATCH` has read. Keeps its turn until the try ends, or for the limit.
-    pub fn keep(&mut self, turns: &KeyTurns, turn: Option<Turn>, conditions: &[Condition]) {
-        let Some(state) = &mut self.0 else { return };
-        if state.losses > 0 {
-            state.note_versions(conditions);
-        }
-        if let (Some(current), Some(turn)) = (&mut state.current, turn) {
-            let keys = current.keys.values().flatten().copied().collect();
-            let overruns = Arc::clone(&turns.overruns);
-            let has_run_out = move || drop(overruns.note_loss(keys));
+    /// To be called when a `WATCH` has read its versions. Keeps its turn until the try ends, or for the limit.
+    pub fn keep(&mut self, turns: &KeyTurns, turn: Option<Turn>) {
+        if let Some((current, turn)) = self.0.as_mut().and_then(|state| state.current.as_mut()).zip(turn) {
+            let keys = current.keys.iter().take(KEYS_MAX);
+            let (keys, disputes) = (
+                keys.map(|&(_, key)| of_overruns(key)).collect(),
+                Arc::clone(&turns.disputes),
+            );
+            let has_run_out = move || drop(disputes.note_loss(keys));
             current.held = Some(TimedTurn::new(turn, current.limit, has_run_out));
         }
+    }
+
+    /// In place of [`Watching::end`], for an `EXEC` that compares these keys and has watched none.
+    pub async fn wait_to_compare(
+        &mut self,
+        turns: &KeyTurns,
+        context: &Context,
+        keys: &[Bytes],
+    ) -> Option<Turn> {
+        let turn = self.wait(turns, context, keys).await;
+        let state = self.0.as_mut()?;
+        state.abandoned = state.current.take();
+        let ended = state.abandoned.as_mut()?;
+        ended.window = ended.limit;
+        if ended.has_waited_in_vain {
+            Box::pin(turns.let_holder_commit(context)).await;
+        }
+        turn
+    }
+
+    /// Keeps the turn of the abandoned try for a retry, if the connection's last one has come at once.
+    pub fn keep_for_retry(&mut self, turn: Turn) {
+        let Some(state) = &mut self.0 else { return };
+        let Some(ended) = &mut state.abandoned else { return };
+        let is_compared = ended.window == ended.limit;
+        let mutant = if is_compared {
+            Mutant::ComparersQueueAgain
+        } else {
+            Mutant::RetriesQueueAgain
+        };
+        if state.retries_at_once && !ended.has_earlier_turn && !mutant::is(mutant) {
+            ended.held = Some(TimedTurn::new(turn, ended.window, || ()));
+        }
+        ended.at = Instant::now();
     }
 
     /// To be called before an `EXEC`. Returns the turn, unless it has run out. It has no limit at this node from then on.
@@ -278,24 +288,24 @@ impl Watching {
             let state = self.0.get_or_insert_default();
             (state.losses, state.unused) = (state.losses.saturating_add(1), 0);
         } else if let Some(state) = &mut self.0 {
-            (state.losses, state.since) = (0, None);
-            state.versions.clear();
-            state.lost_on.clear();
+            (state.losses, state.since, state.abandoned) = (0, None, None);
         }
     }
 
     /// To be called when the keys are no longer watched, without an `EXEC`.
     pub fn abandon(&mut self) {
         let Some(state) = &mut self.0 else { return };
-        let Some((mut ended, Some(turn))) = state.end_try() else {
+        let Some((ended, Some(turn))) = state.end_try() else {
             return;
         };
-        state.unused += 1;
-        if state.retries_at_once && !ended.has_earlier_turn && !mutant::is(Mutant::RetriesQueueAgain) {
-            ended.held = Some(TimedTurn::new(turn, ended.limit / RETRY_PART, || ()));
-        }
-        ended.at = Instant::now();
-        state.abandoned = Some(ended);
+        (state.unused, state.abandoned) = (state.unused + 1, Some(ended));
+        self.keep_for_retry(turn);
+    }
+
+    /// For [`Execution::losses`](quorate_txn::Execution::losses).
+    #[must_use]
+    pub fn losses(&self) -> Option<u8> {
+        (!self.is_too_slow()).then(|| self.0.as_ref().map_or(0, |state| state.losses))
     }
 
     /// Whether it takes no turns for a while, because it has kept one for too long.

@@ -18,6 +18,7 @@
 //!
 //! Not here: which commands are sent where (`executor/computed/dispatch.rs`).
 
+pub(crate) mod copies;
 pub(crate) mod pins;
 pub(crate) mod references;
 mod table;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::copies::Copies;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::remote::{Content, Operand, RemoteReply, RemoteRequest};
@@ -169,7 +170,12 @@ async fn until_silent(router: &Router, node: NodeId) {
 ///
 /// # Errors
 /// One of them is lost or too large.
-pub(crate) async fn complete(router: &Router, commands: &mut [Command], deadline: Instant) -> Result<()> {
+pub(crate) async fn complete(
+    router: &Router,
+    commands: &mut [Command],
+    copies: &Copies,
+    deadline: Instant,
+) -> Result<()> {
     // Before any is fetched: many copies of one value take no memory until then.
     let remote_bytes = |command: &Command| match command {
         Command::Put {
@@ -183,6 +189,11 @@ pub(crate) async fn complete(router: &Router, commands: &mut [Command], deadline
         let why =
             format!("a transaction may have {WORK_BYTES_MAX} bytes at the most; this one stores {bytes}");
         return Err(Error::Invalid(why));
+    }
+    if bytes > 0 && !copies.add(bytes, deadline).await {
+        return Err(Error::Retry(
+            "this node is copying too many large values from others".into(),
+        ));
     }
     for command in commands {
         let Command::Put {

@@ -103,7 +103,7 @@ impl Session {
             Err(ending) => return Ok((self, ending)),
         }
         // The step has committed, so this copy only gets its replies.
-        self.replies.unwanted = Some(BTreeMap::new());
+        (self.replies.unwanted, steps.may_be_copy) = (Some(BTreeMap::new()), true);
         let (mut session, ending) = self.step(steps).await?;
         session.replies.out.forget();
         // No reply is sent, so nothing may be confirmed.

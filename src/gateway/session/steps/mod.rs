@@ -44,6 +44,7 @@ use super::requests::Session;
 use super::waiting::Waiter;
 use crate::connections::hang_up::{HangUp, STALLED};
 use quorate_base::{Reply, RequestId};
+use quorate_cluster::ClientsNumber;
 use quorate_cluster::{OpenSession, map};
 use quorate_host::{Stream, requeue};
 
@@ -227,7 +228,7 @@ impl Session {
         state: &Bytes,
     ) -> Result<(), StepOutcome> {
         let number = clients_number(&self.node, "RESUME", &number.map(Bytes::clone));
-        let (Ok((id, _)), Some(state)) = (number, State::decode(state)) else {
+        let (Ok(ClientsNumber { id, .. }), Some(state)) = (number, State::decode(state)) else {
             return Err(StepOutcome::Fail(
                 "RESUME needs a random session in hex, a number, and the state of the last DONE".into(),
             ));

@@ -19,7 +19,7 @@ use crate::session::waiting::{Waited, Waiter, Woken};
 use crate::shared::gives_client_id;
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Error, Mutant, Reply, mutant};
-use quorate_cluster::{Node, RequestOutcome, status};
+use quorate_cluster::{ClientsNumber, Node, RequestOutcome, Sending, status};
 use quorate_host::elsewhere;
 use quorate_machine::gateway_commands::Effect;
 
@@ -277,7 +277,16 @@ impl Session {
         requests: Requests,
     ) -> io::Result<(Session, StepOutcome)> {
         let count = requests.len();
-        let (node, number) = (self.node.clone(), (steps.recorded_id, steps.id.seq));
+        let node = self.node.clone();
+        let number = ClientsNumber {
+            id: steps.recorded_id,
+            below: steps.id.seq,
+            sending: if steps.may_be_copy {
+                Sending::Repeat
+            } else {
+                Sending::First
+            },
+        };
         let is_numbered = self.takes_number(kind);
         (self.order.error, self.order.is_by_shard) = (None, false);
         self.order.number = (is_numbered && kind == Kind::Burst).then_some(number);

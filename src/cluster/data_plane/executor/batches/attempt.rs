@@ -17,11 +17,10 @@ use tokio::time::Instant;
 
 use super::reserving::Reservations;
 use super::timing::{Timing, lead_for};
-use super::turns::GroupTurns;
-use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
 use crate::data_plane::executor::computed::run::{Done, Results};
 use crate::data_plane::executor::computed::runner::Runner;
+use crate::data_plane::executor::conflicts::Conflicts;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::Ran;
@@ -37,7 +36,7 @@ use crate::data_plane::memory::Memory;
 use crate::data_plane::tracking::{self, Authors};
 use crate::rpc::router::Router;
 use quorate_base::limits::TIMED_EARLY_MS;
-use quorate_base::{Error, Millis, Reply, Result, RetryReason};
+use quorate_base::{Error, GroupId, Millis, NodeId, Reply, RequestId, Result, RetryReason};
 use quorate_machine::{Condition, Mode};
 use quorate_script::Left;
 use quorate_txn::{Commit, Job, Next, Outcome, Protocol, Route, Tried, Used, Work};
@@ -47,6 +46,15 @@ const VOTE_BYTES_MAX: u64 = 2 << 20;
 
 type Batch = [Box<Scheduled>];
 type Replies = BTreeMap<u16, Vec<Reply>>;
+
+/// How the commit of computed jobs has ended, if their keys were unchanged.
+enum Committed {
+    Done,
+    /// Under the number of the only job, so the outcome may be that of an earlier copy.
+    Recorded(Outcome),
+    /// Its shard knows these numbers already.
+    Refused(Vec<RequestId>),
+}
 
 fn keys_of<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Bytes> {
     let keys: BTreeSet<&Bytes> = jobs.flat_map(|job| &job.keys).collect();
@@ -60,7 +68,6 @@ fn yields(job: &Job) -> bool {
 pub(crate) struct Attempts {
     pub router: Router,
     pub memory: Memory,
-    pub contention: Arc<Contention>,
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
     pub writer: Arc<Writer>,
@@ -68,7 +75,7 @@ pub(crate) struct Attempts {
     pub plans: Arc<Plans>,
     pub fetcher: Arc<Fetcher>,
     pub runner: Arc<Runner>,
-    pub turns: Arc<GroupTurns>,
+    pub conflicts: Arc<Conflicts>,
     pub key_turns: Arc<KeyTurns>,
     pub reservations: Arc<Reservations>,
     pub timing: Arc<Timing>,
@@ -78,16 +85,8 @@ impl Attempts {
     /// Returns what to do with each job.
     pub(crate) async fn attempt(&self, context: &Context, batch: &mut Batch) -> Vec<Next> {
         let has_plans = batch.iter().any(|one| one.job.plan.is_some());
-        // Otherwise they would keep changing the keys of scripts.
-        let _turn = if has_plans && !self.contention.is_over() {
-            let jobs = batch.iter().map(|one| &one.job);
-            let written = keys_of(jobs.filter(|job| !job.request.only_reads()));
-            Some(Box::pin(self.turns.take_turn(context, batch, &written)).await)
-        } else {
-            None
-        };
-        let _key_turn = if has_plans {
-            self.take_key_turn(context, batch).await
+        let _turn = if has_plans {
+            self.take_turn(context, batch).await
         } else {
             None
         };
@@ -108,8 +107,7 @@ impl Attempts {
             .collect()
     }
 
-    /// To be called after the turn of the batch's group, so that all batches wait for the two in the same order.
-    async fn take_key_turn(&self, context: &Context, batch: &Batch) -> Option<Turn> {
+    async fn take_turn(&self, context: &Context, batch: &Batch) -> Option<Turn> {
         if !batch.iter().any(|one| one.job.needs_turn) {
             return None;
         }
@@ -152,10 +150,18 @@ impl Attempts {
             return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
         }
         let keys = keys_of(batch.iter().map(|one| &one.job));
-        let _all = self.turns.take_turn_on_all_keys(context, batch).await;
-        let (turn, fresh) = self.turns.take_turn(context, batch, &keys).await;
-        let mut key_turn = self.take_key_turn(context, batch).await;
-        let fresh = if key_turn.is_some() { Fresh::Newest } else { fresh };
+        // Jobs on all keys take turns with each other, before any other turn. Each would use up the other's reservation.
+        let _all = match &*batch {
+            [one] if one.job.needs_all && !one.job.skips_batches => {
+                Box::pin(self.key_turns.take_on_all_keys(context, one.arrived)).await
+            }
+            _ => None,
+        };
+        let mut turn = self.take_turn(context, batch).await;
+        let had_turn = turn.is_some();
+        let is_in_doubt = |job: &Job| job.is_alone || job.conflicts > 0 || job.skips_batches;
+        let is_in_doubt = had_turn || batch.iter().any(|one| is_in_doubt(&one.job));
+        let fresh = if is_in_doubt { Fresh::Newest } else { Fresh::Likely };
         // Reserves only with the turn: the commit of a batch ahead of this one would end the reservation.
         let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
         let _reserved = match wanted.max_by_key(|(_, took)| *took) {
@@ -176,20 +182,18 @@ impl Attempts {
         self.note_found(batch, &results).await;
         let took = began.elapsed();
         // Without a condition, the leader would take the commit for a plain write, which waits for the end of the turn.
-        key_turn.take_if(|_| results.touched.conditions.is_empty());
+        turn.take_if(|_| results.touched.conditions.is_empty());
         let committed = self.commit_run(context, batch, &mut results).await;
-        drop(key_turn);
+        drop(turn);
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
         if matches!(committed, Err(Tried::Changed)) {
-            Box::pin(self.learn(context, batch, &mut results, (began, took), lead, turn.is_some())).await;
+            Box::pin(self.learn(context, batch, &mut results, (began, took), lead, had_turn)).await;
         }
-        drop(turn);
         let unknown = match committed {
-            Ok(recorded) => {
-                if let Some(outcome) = recorded {
-                    return Ok(vec![Tried::Ended(outcome)]);
-                }
-                None
+            Ok(Committed::Done) => None,
+            Ok(Committed::Recorded(outcome)) => return Ok(vec![Tried::Ended(outcome)]),
+            Ok(Committed::Refused(used)) => {
+                return Ok(batch.iter().map(|one| Tried::of_used(&one.job, &used)).collect());
             }
             // Each job is judged by itself, since one that has failed has no part in the commit.
             Err(Tried::Error(error)) if !error.is_definite() => Some(error),
@@ -218,9 +222,15 @@ impl Attempts {
             .time_next_try(batch, results.next_expiry, needs)
             .unwrap_or(took);
         let touched = std::mem::take(&mut results.touched.conditions);
-        self.turns
-            .learn_from_conflict(context, batch, touched, took, had_turn)
-            .await;
+        let jobs: Vec<&Job> = batch.iter().map(|one| &one.job).collect();
+        let has_lost = self.conflicts.note_rerun(context, &jobs, &touched).await;
+        // A turn holds plain writes back only for so long, and only on the keys that were known before the run.
+        if let Some(first) = batch
+            .first_mut()
+            .filter(|first| has_lost && (had_turn || first.job.is_alone))
+        {
+            first.reservation = Some((touched, took));
+        }
     }
 
     /// Lets the next run read the keys that scripts have found together with the others, and registers them for tracking clients.
@@ -261,13 +271,13 @@ impl Attempts {
         }
     }
 
-    /// Commits a run, and keeps its values for the next one. Returns the recorded outcome if the transaction has the job's own number.
+    /// Commits a run, and keeps its values for the next one.
     async fn commit_run(
         &self,
         context: &Context,
         batch: &Batch,
         results: &mut Results,
-    ) -> std::result::Result<Option<Outcome>, Tried> {
+    ) -> std::result::Result<Committed, Tried> {
         let ran = batch
             .iter()
             .zip(&results.done)
@@ -281,20 +291,19 @@ impl Attempts {
             return Err(Tried::Changed);
         }
         if ran.is_empty() {
-            return Ok(None);
+            return Ok(Committed::Done);
         }
         let commands = std::mem::take(&mut results.commands);
         let used: Used = std::mem::take(&mut results.used);
         let plan = |commands: &[_], conditions: &[_]| self.planner.plan_for(commands, conditions);
-        let commit = Commit::of_run(
+        let mut commit = Commit::of_run(
             &ran,
             commands,
             &results.transactions,
             &results.touched,
             &used,
             plan,
-        );
-        let mut commit = commit.ok_or(Tried::Error(Error::Again(RetryReason::Moved)))?;
+        )?;
         if batch.iter().any(|one| yields(&one.job)) {
             self.planner
                 .offer_to_yield(&mut commit.work, std::mem::take(&mut results.peaks));
@@ -307,18 +316,42 @@ impl Attempts {
         let authors = Authors::of(each.map(|(one, (done, _))| (one.client.as_ref(), done.written())));
         let (recent, committed) = (
             &self.fetcher.recent,
-            replies_of(self.commit(context, &authors, &commit).await),
+            self.commit(context, &authors, &commit).await,
         );
+        if let Ok(Ran::Failed(_, failed)) = &committed
+            && let Some(used) = commit.used_numbers(failed)
+        {
+            return Ok(Committed::Refused(used));
+        }
+        self.credit_gateways(batch, &commit);
         let forget = |_: &Tried| recent.forget(results.touched.conditions.iter().filter_map(Condition::key));
-        let mut replies = committed.inspect_err(forget)?;
+        let mut replies = replies_of(committed).inspect_err(forget)?;
         // A script may reply that time. It has not come yet if no shard took part, or if their clocks are ahead.
         self.time.wait_until(at.map(|at| at + 1)).await;
         match commit.stamps(&mut replies) {
             Some(stamps) => recent.note(used.stamped(&stamps)),
             None => recent.forget(used.written()),
         }
-        let is_own = matches!(commit.protocol(), Protocol::Own(..));
-        Ok(is_own.then(|| self.records.recorded(&replies, ran[0].0)))
+        Ok(match commit.protocol() {
+            Protocol::Own(..) => Committed::Recorded(self.records.recorded(&replies, ran[0].0)),
+            _ => Committed::Done,
+        })
+    }
+
+    /// Counts the writes of forwarded jobs for their gateways, so that leadership follows the clients.
+    fn credit_gateways(&self, batch: &Batch, commit: &Commit) {
+        let (me, mut jobs) = (self.router.me(), BTreeMap::<NodeId, usize>::new());
+        for one in batch.iter().filter(|one| one.gateway != me) {
+            *jobs.entry(one.gateway).or_default() += 1;
+        }
+        for (&shard, work) in &commit.work {
+            for (&gateway, jobs) in &jobs {
+                let share = (work.commands.len() * jobs).div_ceil(batch.len());
+                self.router
+                    .writers()
+                    .credit(GroupId::Shard(shard), me, gateway, share as u64);
+            }
+        }
     }
 
     /// Sends a commit to its groups.

@@ -1,20 +1,18 @@
-//! Forwards jobs on contended keys to one node, so that those of all gateways share batches instead of taking turns. That node, the *home*
-//! of a group of keys, is the leader of the shard that has the group's name. Without forwarding, BullMQ with clients on all nodes has about
-//! half the throughput.
+//! Forwards a computed job that writes to its *home*, the leader of the first of its shards. There it finds its values, and shares batches with
+//! the jobs of all gateways instead of making them fail. The first shard, since jobs on the same few keys then mostly have the same home.
 //!
 //! The job travels with a number: its client's, or one of its gateway. The commit records the replies under it. So if the home doesn't
-//! answer, the gateway settles the number, and then answers its client or runs the job itself. A job that has to run alone is returned.
+//! answer, the gateway settles the number, and then answers its client or runs the job itself.
 //!
-//! Two nodes may both take themselves for the home. That costs only speed: their batches take turns, and the commits' conditions decide.
+//! No result depends on where a job runs, since the conditions of its commit decide. So whatever the home can't do, it returns.
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::data_plane::blocking::contention::Contention;
 use crate::data_plane::executor::computed::runner::evals;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
@@ -23,11 +21,14 @@ use crate::data_plane::executor::shards::options::WriteOptions;
 use crate::data_plane::executor::shards::records::Records;
 use crate::data_plane::executor::shards::writer::Writer;
 use crate::data_plane::jobs::{Jobs, Scheduled};
+use crate::data_plane::profiles::ScriptProfiles;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::rpc::visits::{Visit, Visited};
+use crate::settings::Settings;
 use quorate_base::{GroupId, NodeId, Result};
-use quorate_machine::Command;
+use quorate_machine::key_table::key_hash;
+use quorate_machine::{Command, Rules};
 use quorate_txn::{Execution, Forwarded, Job, Next, Number, Outcome};
 
 /// Texts of scripts up to this size are always sent. Longer ones are sent only if the home asks for them.
@@ -45,7 +46,6 @@ pub(crate) struct Home {
 fn may_leave(request: &Execution) -> bool {
     let texts: usize = evals(request).flat_map(|eval| &eval.body).map(Bytes::len).sum();
     request.commands.iter().map(Command::weight).sum::<usize>() <= JOB_BYTES_MAX + texts
-        && request.transactions.is_empty()
         && evals(request).all(|eval| eval.refuse.is_none())
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -
         let database = eval.database;
         (command, database)
     };
-    PeerRequest::Visit(Box::new(Visit {
+    let visit = Visit {
         gateway: one.gateway,
         commands: request.commands.iter().map(sent).collect(),
         conditions: request.conditions.clone(),
@@ -72,7 +72,8 @@ pub(crate) fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -
         seed: one.seed,
         number,
         user: evals(request).find_map(|eval| Some(eval.guard.as_ref()?.user().clone())),
-    }))
+    };
+    PeerRequest::Job(Box::new(visit), request.transactions.clone())
 }
 
 /// A forwarded job whose home has not told the outcome.
@@ -82,14 +83,15 @@ pub(crate) struct Unanswered {
     coordinator: GroupId,
 }
 
-/// The longest time for which a gateway waits for a home. The other half of the timeout is for running the job here.
+/// The time in which a home has to begin a job's last run. The other half of the timeout is for running the job at its gateway.
 pub(crate) fn home_timeout(planner: &Planner) -> Duration {
     planner.request_timeout() / 2
 }
 
 pub(crate) struct Forwarder {
     pub router: Router,
-    pub contention: Arc<Contention>,
+    pub settings: Settings,
+    pub profiles: Arc<ScriptProfiles>,
     pub jobs: Arc<Jobs>,
     pub planner: Arc<Planner>,
     pub writer: Arc<Writer>,
@@ -98,22 +100,26 @@ pub(crate) struct Forwarder {
 
 impl Forwarder {
     /// Where to forward a job. `None`: it runs here.
-    pub(crate) fn home_of(&self, context: &Context, job: &Job) -> Option<Home> {
-        if job.plan.is_some()
-            || job.is_alone
-            || job.stays
-            || job.skips_batches
+    pub(crate) fn home_of(&self, context: &Context, one: &Scheduled) -> Option<Home> {
+        let Scheduled { job, profile, .. } = one;
+        let has_to_stay = job.plan.is_some() || job.is_alone || job.stays || job.skips_batches;
+        if has_to_stay
+            || self.planner.agreed_rules() < Rules::SHARD_MEMBERS
             || context.callers.are_abandoned()
         {
             return None;
         }
-        let group = self.contention.group_of(&job.keys)?;
-        let (node, shard) = (
-            self.planner.home_node(&group),
-            self.planner.ring().shard_of(&group),
-        );
-        let leaves = node != self.router.me() && may_leave(&job.request);
-        leaves.then_some(Home { node, shard })
+        let ring = self.planner.ring();
+        let shards = || job.keys.iter().map(|key| ring.shard_of(key));
+        let only_reads = !profile.writes || job.request.only_reads();
+        let shard = if only_reads {
+            // Any replica will do, so it leaves only if there is none here.
+            shards().find(|&shard| !self.router.has_replica(GroupId::Shard(shard)))?
+        } else {
+            shards().min().unwrap_or_else(|| ring.shard_of(&[]))
+        };
+        let node = self.router.leader(GroupId::Shard(shard));
+        (node != self.router.me() && may_leave(&job.request)).then_some(Home { node, shard })
     }
 
     /// Also returns what [`Forwarder::look_up`] needs, with [`Next::LookUp`].
@@ -123,18 +129,28 @@ impl Forwarder {
         one: &mut Scheduled,
         home: Home,
     ) -> (Next, Option<Unanswered>) {
-        let context = asked.context;
-        let coordinator = match one.job.number {
-            Some(number) => number.coordinator,
-            None => self.planner.coordinator_near(std::iter::once(home.shard), 0),
-        };
-        let open = self.writer.number_for(asked, coordinator);
-        let number = Number {
+        let (context, shard) = (asked.context, GroupId::Shard(home.shard));
+        let open = self
+            .writer
+            .number_for(asked, one.job.number.map_or(GroupId::ANY, |own| own.coordinator));
+        let number = one.job.number.unwrap_or_else(|| Number {
             id: open.id(),
             below: open.below(),
-            coordinator,
-            is_clients: one.job.number.is_some(),
-        };
+            coordinator: {
+                let hash = one.job.keys.first().map_or(0, |key| key_hash(key));
+                self.planner
+                    .coordinator_near(std::iter::once(home.shard), home.node, hash)
+            },
+            may_have_copies: false,
+        });
+        if one.job.number.is_some() {
+            self.writer.open_sessions.note(number.id.session, shard);
+        }
+        if one.profile.writes {
+            self.router
+                .writers()
+                .note_sent(shard, one.job.request.commands.len());
+        }
         crate::rpc::failpoints::forwarded();
         let mut visited = self
             .ask_home(context, home, visit_of(one, number, SHORT_BYTES))
@@ -149,13 +165,18 @@ impl Forwarder {
                 context.sent.add(&sent);
                 forwarded
             }
+            Some(Visited::Read(replies, sent)) => {
+                context.sent.add(&sent);
+                self.profiles.note_read(&one.job.request.commands);
+                Forwarded::Ended(Outcome::Replies(replies))
+            }
             Some(Visited::NeedsScripts) => Forwarded::Returned,
             None => Forwarded::Unknown,
         };
         let (counts, is_unknown) = (&self.jobs.sent_home, matches!(forwarded, Forwarded::Unknown));
         counts.looked_up.add(u64::from(is_unknown));
         self.router.unanswered().add(u64::from(is_unknown));
-        let next = one.job.after_forwarding(forwarded);
+        let next = one.job.after_forwarding(number, forwarded);
         match next {
             Next::LookUp => {
                 return (
@@ -163,7 +184,7 @@ impl Forwarder {
                     Some(Unanswered {
                         home,
                         open,
-                        coordinator,
+                        coordinator: number.coordinator,
                     }),
                 );
             }
@@ -201,20 +222,51 @@ impl Forwarder {
         Ok(recorded)
     }
 
+    /// Ends a look-up before it has reached the coordinator: the shard has the record, or hasn't answered.
+    pub(crate) fn end_look_up(&self, unanswered: Unanswered, is_committed: bool) {
+        self.jobs.sent_home.committed.add(is_committed.into());
+        if !is_committed {
+            self.records
+                .settler
+                .settle(unanswered.coordinator, unanswered.open);
+        }
+    }
+
     /// `None` if there is no answer in time, the home's shard has got another leader, or the client has given up. A home that is only
     /// busy is waited for, since giving up aborts a job with its client's number.
     async fn ask_home(&self, context: &Context, home: Home, request: PeerRequest) -> Option<Visited> {
-        let (shard, limit) = (
-            GroupId::Shard(home.shard),
-            Instant::now() + home_timeout(&self.planner),
-        );
-        let election = self.planner.election_timeout();
-        let mut asked = pin!(self.router.ask_member(home.node, shard, &request, limit));
+        let shard = GroupId::Shard(home.shard);
+        let asked = pin!(async {
+            tokio::select! {
+                biased;
+                answer = self.router.try_node(home.node, shard, &request) => Some(answer),
+                () = self.until_hopeless(home) => None,
+            }
+        });
+        match context.callers.until_abandoned(asked).await?? {
+            Ok(PeerReply::Visited(visited)) => Some(visited),
+            // It hasn't been sent.
+            Err((_, false)) => Some(Visited::RETURNED),
+            _ => None,
+        }
+    }
+
+    async fn until_hopeless(&self, home: Home) {
+        let (shard, began) = (GroupId::Shard(home.shard), Instant::now());
         loop {
-            match timeout(election, context.callers.until_abandoned(&mut asked)).await {
-                Ok(Some(Some(PeerReply::Visited(visited)))) => return Some(visited),
-                Err(_) if self.router.leader(shard) == home.node => {}
-                _ => return None,
+            sleep(self.planner.election_timeout()).await;
+            let limit = began + home_timeout(&self.planner) + self.settings.script_time_limit();
+            // Without a replica, only an answer tells this node who leads.
+            let is_led = if self.router.has_replica(shard) {
+                self.planner.has_leader(home.shard)
+            } else {
+                let soon = Instant::now() + home_timeout(&self.planner);
+                Box::pin(self.router.ask(shard, &PeerRequest::Confirm, soon))
+                    .await
+                    .is_ok()
+            };
+            if !is_led || self.router.leader(shard) != home.node || Instant::now() >= limit {
+                return;
             }
         }
     }

@@ -5,4 +5,3 @@ pub(crate) mod forward;
 pub(crate) mod reserving;
 pub(crate) mod schedule;
 pub(crate) mod timing;
-pub(crate) mod turns;

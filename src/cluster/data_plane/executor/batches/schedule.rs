@@ -19,7 +19,7 @@ use crate::rpc::router::Router;
 use crate::rpc::sent::Wait;
 use crate::rpc::traces;
 use crate::settings::Settings;
-use quorate_base::{Error, Result};
+use quorate_base::{Error, NodeId, Result};
 use quorate_host::random_u64;
 use quorate_txn::{Job, Next};
 
@@ -95,11 +95,17 @@ impl Batches {
         }
     }
 
-    /// What the scheduler keeps beside a job. The job itself is put in for each attempt.
-    pub(crate) fn scheduled(&self, context: &Context, job: &Job, span: Span) -> Box<Scheduled> {
+    /// What the scheduler keeps beside a job. The job itself is put in for each attempt. Another `gateway` may have forwarded it.
+    pub(crate) fn scheduled(
+        &self,
+        context: &Context,
+        job: &Job,
+        span: Span,
+        gateway: Option<NodeId>,
+    ) -> Box<Scheduled> {
         let has_script = evals(&job.request).next().is_some();
         Box::new(Scheduled {
-            running: has_script.then(|| self.scripts.begin(evals(&job.request))),
+            running: has_script.then(|| self.scripts.begin(evals(&job.request), gateway)),
             profile: self.profiles.of(&job.request.commands),
             job: Job::default(),
             order: self.jobs.next_order(),
@@ -110,7 +116,7 @@ impl Batches {
             started: None,
             lead: None,
             reservation: None,
-            gateway: self.router.me(),
+            gateway: gateway.unwrap_or(self.router.me()),
         })
     }
 
@@ -129,8 +135,9 @@ impl Batches {
             return Ok((one, next.ok_or_else(stopped)?));
         }
         let (ring, entered) = (self.planner.ring(), Instant::now());
-        let needs = one.job.needs(one.profile.finds_keys, |key| ring.shard_of(key));
-        let needs = needs.with_group(self.attempts.contention.group_of(&one.job.keys).as_deref());
+        let needs = one
+            .job
+            .needs(one.profile.finds_keys, ring.shards(), |key| ring.shard_of(key));
         match self
             .jobs
             .enter(needs, one, context.callers.only().cloned())

@@ -34,6 +34,8 @@ pub(super) type Ask<'a> = &'a dyn Fn(NodeId, RemoteRequest) -> Result<Answer, Le
 
 pub(super) struct Dispatch<'a> {
     pub ask: Ask<'a>,
+    /// Whether the node has memory for a copy of so many bytes. It may wait for that.
+    pub has_room: &'a dyn Fn(usize) -> bool,
     /// For each key, what this run has spent on commands that went to another node, in bytes.
     pub spent: &'a RefCell<BTreeMap<Bytes, usize>>,
 }
@@ -47,6 +49,11 @@ fn remote_at<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Option<&'a Remote> {
 
 fn place_of(view: &Overlay<'_>, key: &[u8]) -> Option<NodeId> {
     Some(remote_at(view, key)?.node)
+}
+
+/// Whether the machine has free memory for a copy, and for the message that brings it.
+fn fits(view: &Overlay<'_>, weight: usize) -> bool {
+    2 * weight as u64 <= view.room.hard
 }
 
 /// Where these keys have large values. If those here are small together, their bytes are returned apart.
@@ -104,14 +111,21 @@ impl Dispatch<'_> {
         let spent = spent.entry(key.clone()).or_default();
         let before = *spent;
         *spent += trip + along;
-        weight <= REPLIES_BYTES_MAX && before > weight.min(TRIPS * trip)
+        weight <= REPLIES_BYTES_MAX && fits(view, weight) && before > weight.min(TRIPS * trip)
     }
 
     /// Gets the whole value of a key, if it is remote.
     pub(super) fn copy(&self, key: &Bytes, view: &mut Overlay<'_>) -> Result<(), Left> {
-        let Some(&Remote { node, id, .. }) = remote_at(view, key) else {
+        let Some((node, id, weight)) = remote_at(view, key).map(|it| (it.node, it.id, it.outline.weight))
+        else {
             return Ok(());
         };
+        if !fits(view, weight) {
+            return Err(Left::Memory(None));
+        }
+        if !(self.has_room)(weight) {
+            return Err(Left::Unread);
+        }
         match (self.ask)(node, RemoteRequest::Copy(id))? {
             Answer::Copied(value) => {
                 view.resolve(key, value);

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::validating::ReadSet;
 use super::whole::Whole;
-use crate::data_plane::blocking::contention::Contention;
+use crate::data_plane::disputes::Disputes;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::reader::{ReadOptions, Reader};
@@ -32,7 +32,7 @@ use quorate_base::bounds::COPIED_VALUE_BYTES_MAX;
 use quorate_base::database::key_in;
 use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
 use quorate_base::{Error, GroupId, Millis, Reply, Result, RetryReason};
-use quorate_machine::key_table::KeyTable;
+use quorate_machine::key_table::{KeyTable, key_hash};
 use quorate_machine::{
     Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Rules, Seen, Shard, Terms, soonest,
 };
@@ -57,8 +57,6 @@ pub(crate) enum Fresh {
     Newest,
     /// From this node, except for keys whose values here have been too old lately.
     Likely,
-    /// As `Likely`, and from this gateway's last batches for those keys, too: no other gateway has had a turn since.
-    Turn,
     /// From this node, for keys that a script finds. Others rarely write those, and then the next run begins with the newest values.
     Found,
 }
@@ -73,14 +71,12 @@ pub(crate) enum Large {
 
 pub(crate) struct Fetcher {
     pub router: Router,
-    pub contention: Arc<Contention>,
+    pub disputes: Arc<Disputes>,
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
     pub reader: Arc<Reader>,
     /// Values that this gateway's last batches have written.
     pub recent: Arc<Recent>,
-    /// Keys that were written so lately that the values of followers were too old.
-    pub lagging: Contention,
 }
 
 impl Fetcher {
@@ -185,7 +181,7 @@ impl Fetcher {
 
     /// Whether others write any of these keys so often that a follower's values are too old.
     fn lags(&self, keys: &[Bytes]) -> bool {
-        self.lagging.has_any(keys) || self.contention.has_any(keys)
+        keys.iter().any(|key| self.disputes.has_lost_on(key_hash(key)))
     }
 
     /// What this gateway's last batches have left at a key, unless it seems to have changed. `group` is the replica here.

@@ -20,6 +20,7 @@ use super::whole::Whole;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::profiles::{ScriptProfile, ScriptProfiles};
+use crate::data_plane::remote::copies::Copies;
 use crate::data_plane::scripts::{Scripts, run_within};
 use crate::data_plane::spare;
 use crate::rpc::sent::Sent;
@@ -118,6 +119,8 @@ pub(crate) struct Results {
     pub next_expiry: Option<Millis>,
     /// See [`Values::is_outdated`].
     pub is_outdated: bool,
+    /// The memory for the copies among the commands.
+    pub copies: Option<Copies>,
     /// For values that were [given](Values::given), in place of the commit: what the run has done, and the time that its script has seen.
     pub uncommitted: Option<Box<(Changes, Option<Micros>)>>,
 }
@@ -371,6 +374,7 @@ impl Run {
                 takes: began.elapsed(),
                 is_heavy: values.take_heavy() || matches!(ran, Done::Left(_)),
                 finds_keys: !found.is_empty(),
+                writes: !ran.written().is_empty(),
             };
             self.profiles.note(&task.commands, profile);
             if place != Place::Thread && profile.is_heavy {

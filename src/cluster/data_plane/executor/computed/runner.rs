@@ -15,6 +15,7 @@ use crate::data_plane::executor::shards::reader::{ReadOptions, Reader};
 use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::memory::Memory;
 use crate::data_plane::profiles::ScriptProfiles;
+use crate::data_plane::remote::copies::Copies;
 use crate::data_plane::remote::references;
 use crate::data_plane::scripts::{Running, Scripts};
 use crate::rpc::known_users::KnownUsers;
@@ -92,10 +93,13 @@ impl Runner {
         let run = self.new_run(tasks, libraries?, is_shared);
         // After a conflict, a further run does count as waiting: it would overwrite what was written meanwhile.
         let _working = matches!(batch, [one] if one.job.conflicts == 0).then(|| context.callers.begin_work());
+        let values = values?;
+        let copies = values.copies.clone();
         let mut results = run
-            .perform(context, &self.scripts, &self.fetcher, values?, whole)
+            .perform(context, &self.scripts, &self.fetcher, values, whole)
             .await?;
-        self.complete(&mut results.commands).await?;
+        self.complete(&mut results.commands, &copies).await?;
+        results.copies = Some(copies);
         Ok(results)
     }
 
@@ -106,9 +110,9 @@ impl Runner {
     }
 
     /// See [`references::complete`].
-    pub(crate) async fn complete(&self, commands: &mut [Command]) -> Result<()> {
+    pub(crate) async fn complete(&self, commands: &mut [Command], copies: &Copies) -> Result<()> {
         let deadline = Instant::now() + self.planner.request_timeout();
-        references::complete(&self.planner.router, commands, deadline).await
+        references::complete(&self.planner.router, commands, copies, deadline).await
     }
 
     /// Runs one command on values that are [given](Values::given).
@@ -121,7 +125,7 @@ impl Runner {
     ) -> Result<Results> {
         let (mut running, mut libraries) = (None, Arc::default());
         if let Command::Eval(eval) = command {
-            running.insert(self.scripts.begin([&**eval])).note_alone();
+            running.insert(self.scripts.begin([&**eval], None)).note_alone();
             if eval.function.is_some() {
                 let deadline = Instant::now() + self.planner.request_timeout();
                 libraries = Box::pin(self.functions.libraries_by(deadline)).await?;

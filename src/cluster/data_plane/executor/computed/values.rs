@@ -18,6 +18,7 @@ use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::time::{ClusterTime, TOLERANCE_MS};
 use crate::data_plane::pubsub::PubSub;
+use crate::data_plane::remote::copies::Copies;
 use crate::data_plane::remote::references::{self, Answer};
 use crate::rpc::remote::RemoteRequest;
 use crate::rpc::router::Router;
@@ -42,6 +43,7 @@ pub(crate) struct Surroundings {
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
     pub fetcher: Arc<Fetcher>,
+    pub copies: Copies,
     /// Set when the node begins to serve clients.
     pub server_commands: OnceLock<AskServer>,
 }
@@ -83,6 +85,7 @@ pub(crate) struct Values {
     large: Large,
     /// Whether a command has got a reference to a value at another node.
     has_references: Cell<bool>,
+    pub copies: Copies,
     /// See [`Dispatch::spent`].
     spent: RefCell<BTreeMap<Bytes, usize>>,
     /// Set once the run is rehearsed. Its time stays the same from then on.
@@ -150,6 +153,7 @@ impl Values {
             first_shards: OnceCell::new(),
             large: Large::Copy,
             has_references: Cell::default(),
+            copies: around.copies.for_run(),
             spent: RefCell::default(),
             rehearsals: None,
         }
@@ -267,6 +271,13 @@ impl Values {
     fn dispatch<T>(&self, work: impl FnOnce(Dispatch<'_>) -> T) -> T {
         work(Dispatch {
             ask: &|node, request| self.ask((node, request)),
+            has_room: &|bytes| {
+                let waited = || {
+                    self.runtime
+                        .block_on(self.copies.add(bytes, self.read_deadline()))
+                };
+                self.copies.try_add(bytes) || self.may_wait() && waited()
+            },
             spent: &self.spent,
         })
     }

@@ -1,6 +1,6 @@
 //! What an interactive transaction has read and written so far. It exists only in its gateway's memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -9,10 +9,15 @@ use super::moment::Moment;
 use crate::data_plane::executor::computed::fetcher::{ByKey, Fetched};
 use quorate_base::limits::TXN_COMMAND_BYTES;
 use quorate_base::{Events, Micros, Millis, Mutant, mutant};
+use quorate_machine::key_table::key_hash;
 use quorate_machine::{
     ChannelMessage, Command, Condition, Effects, KeyContent, Publication, as_of, is_remote, soonest,
 };
-use quorate_txn::{Changes, Execution};
+use quorate_txn::{Changes, ClientsNumber, Execution};
+
+/// Measured memory of a draft's tables and lists, for each key and for each command that writes.
+const KEY_OVERHEAD_BYTES: usize = 256;
+const WRITE_OVERHEAD_BYTES: usize = 512;
 
 pub struct Draft {
     /// No command goes on beyond this.
@@ -30,6 +35,8 @@ pub struct Draft {
     last_time: Millis,
     script_time: Option<Micros>,
     bytes: usize,
+    /// What it takes beyond these.
+    overhead: usize,
 }
 
 /// A key as its shard has it.
@@ -58,6 +65,7 @@ impl Draft {
             last_time: 0,
             script_time: None,
             bytes: 0,
+            overhead: 0,
         }
     }
 
@@ -67,6 +75,12 @@ impl Draft {
     }
 
     /// Its estimated memory.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.bytes + self.overhead
+    }
+
+    /// The size of its values and writes, as a `MULTI` would count it.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
@@ -86,6 +100,11 @@ impl Draft {
 
     pub(super) fn has(&self, key: &[u8]) -> bool {
         self.read.contains_key(key)
+    }
+
+    /// The hashes of the keys that it has written.
+    pub(super) fn written(&self) -> BTreeSet<u64> {
+        self.effects.written().map(|key| key_hash(key)).collect()
     }
 
     /// The number of its keys and checks.
@@ -116,6 +135,7 @@ impl Draft {
     /// Adds a key that was read. Its value takes so many `bytes` here.
     pub(super) fn hold(&mut self, key: Bytes, (held, condition): Fetched, bytes: usize) {
         self.bytes += key.len() + TXN_COMMAND_BYTES + bytes;
+        self.overhead += KEY_OVERHEAD_BYTES;
         let read = Read {
             // Its conditions are only ever checked as of one moment.
             condition: condition.for_commit(),
@@ -182,8 +202,10 @@ impl Draft {
             Publication::Message(message) => message.weight() + TXN_COMMAND_BYTES,
             Publication::Event(_) => TXN_COMMAND_BYTES,
         };
-        // Values and commands mostly share their bytes.
+        // The commit has either the values or the commands, but until then both are kept.
         self.bytes += grown.max(changes.effects.weight());
+        self.overhead += grown.min(changes.effects.weight())
+            + usize::from(!changes.effects.is_empty()) * WRITE_OVERHEAD_BYTES;
         self.bytes += changes.published.iter().map(message_bytes).sum::<usize>();
         self.published.extend(changes.published);
         self.script_time = self.script_time.max(script_time);
@@ -195,7 +217,7 @@ impl Draft {
     }
 
     /// The request that commits it. It has no commands if there is nothing to commit.
-    pub(super) fn take_commit(&mut self, events: Events) -> Execution {
+    pub(super) fn take_commit(&mut self, events: Events, number: Option<ClientsNumber>) -> Execution {
         let value_of = |key: &[u8]| {
             let (value, expires) = self.values.get(key)?.as_ref()?;
             Some((value.view(), *expires))
@@ -218,7 +240,7 @@ impl Draft {
             conditions,
             script_time: self.script_time,
             exec: true,
-            ..Execution::default()
+            ..Execution::under(number)
         }
     }
 }

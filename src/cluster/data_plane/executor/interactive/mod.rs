@@ -36,11 +36,11 @@ use super::computed::values::Values;
 use super::context::Context;
 use super::watching::Watching;
 use quorate_base::limits::DRAFT_KEYS_MAX;
-use quorate_base::{Error, Events, Reply, RequestId, RetryReason};
+use quorate_base::{Error, Events, Reply, RetryReason};
 use quorate_host::{BoxFuture, random_u64};
 use quorate_machine::{Command, Condition};
 use quorate_script::Left;
-use quorate_txn::{Optimistic, Outcome};
+use quorate_txn::{ClientsNumber, Optimistic, Outcome};
 
 /// Why an interactive transaction can't go on.
 #[derive(Debug)]
@@ -89,11 +89,37 @@ impl Drafts {
                 }
             };
             if let Err(Failure::Conflict(key)) = &ran {
-                self.executor.conflicts.note_outdated(key);
-                watching.note_lost(draft.keys().chain(&keys));
+                let mut conditions = draft.conditions();
+                if !draft.has(key) {
+                    // It has changed before the draft could have it, so no version is known.
+                    let (key, version) = (key.clone(), random_u64());
+                    conditions.push(Condition::Key { key, version });
+                }
+                let (written, losses) = (draft.written(), watching.losses());
+                self.executor
+                    .conflicts
+                    .note_lost(context, &conditions, &written, losses)
+                    .await;
+                let first = watching.first_key();
+                self.note_lost(watching, first, draft.keys().chain(&keys));
             }
             ran
         })
+    }
+
+    /// Prepares the retry of a transaction on these keys, of which `first` was the first disputed one.
+    fn note_lost<'a>(
+        &self,
+        watching: &mut Watching,
+        first: Option<u64>,
+        keys: impl Iterator<Item = &'a Bytes>,
+    ) {
+        let turns = &self.executor.key_turns;
+        if let Some(first) = first {
+            turns.losers.keep_keys(first, turns.hashes(keys).collect());
+        }
+        watching.abandon();
+        watching.note_exec(true);
     }
 
     async fn defer(
@@ -194,10 +220,9 @@ impl Drafts {
             let turns = &self.executor.key_turns;
             let turn = watching.widen(turns, context, &missing, draft.keys()).await;
             // Also after a conflict, which ends the turn as one that was used.
-            watching.keep(turns, turn, &[]);
+            watching.keep(turns, turn);
             let large = self.runner.references_until(draft.deadline);
-            let versions = self.reads.read(context, draft, &missing, large).await?;
-            watching.keep(turns, None, &versions);
+            self.reads.read(context, draft, &missing, large).await?;
         }
         Ok(missing)
     }
@@ -210,7 +235,7 @@ impl Drafts {
         &'a self,
         context: &'a Context,
         (mut draft, watching): (Draft, &'a mut Watching),
-        id: Option<(RequestId, u64)>,
+        number: Option<ClientsNumber>,
     ) -> BoxFuture<'a, Result<(), Failure>> {
         Box::pin(async move {
             let events = self
@@ -218,19 +243,21 @@ impl Drafts {
                 .settings
                 .selected_events()
                 .unwrap_or(Events::from_code(0));
-            let mut request = draft.take_commit(events);
+            let mut request = draft.take_commit(events, number);
             if request.commands.is_empty() {
                 watching.abandon();
                 watching.note_exec(false);
                 return Ok(());
             }
-            self.runner.complete(&mut request.commands).await?;
+            let copies = self.runner.surroundings.copies.for_run();
+            self.runner.complete(&mut request.commands, &copies).await?;
             let turns = &self.executor.key_turns;
+            let first = watching.first_key();
             let mut turn = watching.end(turns, context).await;
             if let Some(turn) = &mut turn {
                 turn.use_for(request.commands.iter());
             }
-            (request.id, request.has_turn) = (id, turn.is_some());
+            (request.losses, request.has_turn) = (watching.losses(), turn.is_some());
             match self.executor.execute(context, request).await? {
                 Outcome::Replies(_) => {
                     watching.note_exec(false);
@@ -241,7 +268,7 @@ impl Drafts {
                 }
                 Outcome::Conflict => {
                     drop(turn);
-                    watching.note_lost(draft.keys());
+                    self.note_lost(watching, first, draft.keys());
                     Err(Failure::Conflict(
                         self.reads.changed_key(context, &draft.conditions()).await,
                     ))

@@ -7,7 +7,6 @@
 //!                                                                                                 └─ no ──▶ conflict
 //! ```
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,13 +15,11 @@ use tokio::time::Instant;
 
 use super::Failure;
 use super::draft::{Draft, weight_of};
-use super::moment::Moment;
 use crate::data_plane::executor::computed::fetcher::{ByKey, Fetcher, Large};
+use crate::data_plane::executor::conflicts::Conflicts;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::plans::Plans;
-use crate::data_plane::executor::shards::reader::Reader;
-use crate::data_plane::executor::shards::versions::versions;
 use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::executor::time_limit::TimeLimit;
 use quorate_base::limits::SMALL_VALUES_BYTES;
@@ -37,23 +34,23 @@ const TRIES: usize = 3;
 pub(crate) struct DraftReads {
     pub planner: Arc<Planner>,
     pub time: Arc<ClusterTime>,
-    pub reader: Arc<Reader>,
+    pub conflicts: Arc<Conflicts>,
     pub plans: Arc<Plans>,
     pub fetcher: Arc<Fetcher>,
 }
 
 impl DraftReads {
-    /// Adds keys that the draft doesn't have yet. Returns their versions.
+    /// Adds keys that the draft doesn't have yet.
     pub(super) async fn read(
         &self,
         context: &Context,
         draft: &mut Draft,
         keys: &[Bytes],
         large: Large,
-    ) -> std::result::Result<Vec<Condition>, Failure> {
+    ) -> std::result::Result<(), Failure> {
         let (router, is_first) = (&self.planner.router, draft.uses() == 0);
         if is_first {
-            draft.moment = Moment::now(router);
+            draft.moment = draft.moment.next(router);
         }
         let mut tries = 0;
         loop {
@@ -61,10 +58,9 @@ impl DraftReads {
             let found = keys.iter().filter_map(|key| Some(fetched.get(key)?.1.clone()));
             let found: Vec<Condition> = found.collect();
             let now = self.time.now();
-            let is_seen = |(key, found)| draft.moment.has_seen(router, key, found, now);
             // A single read has a moment of its own.
             let is_consistent = is_first && keys.len() == 1
-                || keys.iter().zip(&found).all(is_seen)
+                || draft.moment.has_seen(router, &found, now).await
                 || mutant::is(Mutant::DraftsUnvalidated);
             let changed = if is_consistent {
                 None
@@ -77,7 +73,7 @@ impl DraftReads {
                 Some(_) => {}
                 None => {
                     self.add(draft, fetched);
-                    return Ok(found);
+                    return Ok(());
                 }
             }
         }
@@ -90,7 +86,7 @@ impl DraftReads {
         draft: &mut Draft,
         required: Condition,
     ) -> std::result::Result<bool, Failure> {
-        let (moment, required) = (Moment::now(&self.planner.router), [required]);
+        let (moment, required) = (draft.moment.next(&self.planner.router), [required]);
         // By itself first: like the keys, it must have held before the moment at which all are found to hold.
         if !self.plans.hold(context, &required).await? {
             return Ok(false);
@@ -125,7 +121,7 @@ impl DraftReads {
         draft: &mut Draft,
         new: &[Condition],
     ) -> Result<Option<Bytes>> {
-        let (moment, mut all) = (Moment::now(&self.planner.router), draft.conditions());
+        let (moment, mut all) = (draft.moment.next(&self.planner.router), draft.conditions());
         all.extend(new.iter().cloned().map(Condition::for_commit));
         if self.plans.hold(context, &all).await? {
             draft.moment = moment;
@@ -137,18 +133,17 @@ impl DraftReads {
     /// The key of the first condition that fails. Shards don't tell it, so the keys are read once more. If that finds none, a key has been
     /// created and deleted again, or its shard doesn't answer, and the result is a guess.
     pub(super) async fn changed_key(&self, context: &Context, conditions: &[Condition]) -> Bytes {
-        let keys: Vec<Bytes> = conditions.iter().filter_map(Condition::key).cloned().collect();
-        let current = versions(&self.planner, &self.reader, context, &keys, false).await;
-        let current = current.into_iter().flatten().map(Condition::for_commit);
-        let current: BTreeMap<_, _> = current.map(|one| (one.key().cloned(), one)).collect();
-        let has_changed = |one: &&Condition| current.get(&one.key().cloned()).is_some_and(|now| now != *one);
-        let absent = || conditions.iter().find(|one| one.is_of_absent_key());
-        let changed = conditions
-            .iter()
-            .find(has_changed)
-            .or_else(absent)
-            .or(conditions.last());
-        changed.and_then(Condition::key).cloned().unwrap_or_default()
+        let changed = self.conflicts.changed_keys(context, conditions).await;
+        let guess = || {
+            let absent = conditions.iter().find(|one| one.is_of_absent_key());
+            absent.or(conditions.last())?.key().cloned()
+        };
+        changed
+            .into_iter()
+            .flatten()
+            .next()
+            .or_else(guess)
+            .unwrap_or_default()
     }
 
     async fn fetch(&self, context: &Context, keys: &[Bytes], large: Large) -> Result<ByKey> {

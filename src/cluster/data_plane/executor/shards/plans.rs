@@ -13,7 +13,6 @@ use super::records::Records;
 use super::writer::Writer;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
-use crate::data_plane::executor::situation::LiveSituation;
 use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::executor::time_limit::TimeLimit;
 use quorate_base::{Error, Reply, Result, RetryReason};
@@ -31,7 +30,6 @@ const SNAPSHOT_TIME: Duration = Duration::from_millis(2);
 
 pub(crate) struct Plans {
     pub planner: Arc<Planner>,
-    pub situation: Arc<LiveSituation>,
     pub time: Arc<ClusterTime>,
     pub reader: Arc<Reader>,
     pub writer: Arc<Writer>,
@@ -192,7 +190,7 @@ impl Driver for InnerRead<'_> {
     }
 
     async fn attempt(&mut self) -> Next {
-        let route = match self.job.classify(&*self.plans.situation) {
+        let route = match self.job.classify(&*self.plans.planner) {
             // Not through the scheduler, where it could queue behind the batch that waits for it.
             Route::Merge => Route::Commit,
             // Conditions on whole shards have no plan once the number of shards has changed.

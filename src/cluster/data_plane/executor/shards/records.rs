@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
@@ -14,20 +15,23 @@ use super::settler::Settler;
 use super::writer::{Writer, by_shard};
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
+use crate::data_plane::executor::time::ClusterTime;
+use crate::data_plane::executor::time_limit::TimeLimit;
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::rpc::sent::Sent;
 use quorate_base::slot::slot_of;
-use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, Result, Rollback, mutant};
+use quorate_base::{Error, GroupId, Millis, Mutant, Reply, RequestId, Result, Rollback, mutant};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{Decision, Read, Seen};
+use quorate_machine::{Body, Condition, Decision, Mode, Read, Refusal, Request, Response, Seen};
 use quorate_ring::Ring;
 use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan};
 
 pub(crate) struct Records {
     pub router: Router,
     pub planner: Arc<Planner>,
+    pub time: Arc<ClusterTime>,
     pub settler: Arc<Settler>,
     pub writer: Arc<Writer>,
 }
@@ -137,6 +141,76 @@ impl Records {
         found.as_ref().unwrap_or(plan).merge(replies)
     }
 
+    /// Returns the recorded outcome if a copy of the job has committed by the shortcut (`txn/route.rs`). Otherwise none ever will.
+    ///
+    /// It sends a run under the job's number, with a condition on its record key that never holds. Only the shard that has the key checks
+    /// that, and then records the conflict under the number.
+    ///
+    /// # Errors
+    /// [`Error::Unknown`].
+    pub(crate) async fn close_shortcut(&self, context: &Context, job: &Job) -> Result<Option<Outcome>> {
+        let Some(number) = job.number else { return Ok(None) };
+        let key = Optimistic::record_key(&job.request.commands);
+        let mut limit = TimeLimit::new(&self.planner, context);
+        let deadline = limit.span(Duration::ZERO).deadline;
+        let why = loop {
+            let shard = self.planner.ring().shard_of(&key);
+            self.writer
+                .open_sessions
+                .note(number.id.session, GroupId::Shard(shard));
+            let mut response = self.probe(shard, &key, Some(number), deadline).await;
+            if let Ok(Response::Refused(Refusal::Deadline)) = response {
+                // A withdrawal names no key, so any shard records it. It moves with the slot only if this one has the slot still.
+                response = self.probe(shard, &key, None, deadline).await;
+            }
+            match response {
+                Ok(Response::Replies(replies)) => {
+                    return Ok(Some(self.outcome_in(job, [(shard, replies)].into()).await));
+                }
+                Ok(Response::Conflict | Response::Failed(_)) => return Ok(None),
+                Ok(Response::Refused(Refusal::Again(reason))) if limit.pause(reason).await => {}
+                Ok(other) => break format!("shard {shard} has answered {other:?} about an earlier copy"),
+                Err(why) => break why,
+            }
+        };
+        Err(Error::Unknown { id: number.id, why })
+    }
+
+    async fn probe(
+        &self,
+        shard: u16,
+        key: &Bytes,
+        number: Option<quorate_txn::Number>,
+        deadline: Instant,
+    ) -> std::result::Result<Response, String> {
+        let never = Condition::Pending {
+            key: key.clone(),
+            delivery: None,
+        };
+        let request = PeerRequest::Propose(Request {
+            id: number.map(|number| number.id),
+            below: number.map_or(0, |number| number.below),
+            deadline: self.time.latest_time() + self.planner.request_timeout().as_millis() as Millis,
+            body: Body::Run {
+                commands: Vec::new(),
+                terms: vec![never].into(),
+                mode: Mode::Together,
+            },
+        });
+        match self.router.ask(GroupId::Shard(shard), &request, deadline).await {
+            Ok(PeerReply::Response(response)) => Ok(response),
+            Ok(other) => Err(unexpected(&other).to_string()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    async fn outcome_in(&self, job: &Job, replies: BTreeMap<u16, Vec<Reply>>) -> Outcome {
+        match &job.plan {
+            Some(plan) => Outcome::Replies(self.recorded_replies(&job.request, plan, &replies).await),
+            None => self.recorded(&replies, job),
+        }
+    }
+
     /// Settles the client's number of a job that had no effect. Another copy of it may have been committed, or may be soon.
     pub(crate) async fn settle_failed(
         &self,
@@ -168,12 +242,7 @@ impl Records {
                 .resolve(&context.callers, coordinator, number, limit, why)
                 .await?
             {
-                Answer::Committed(participants) => Some(match (&job.plan, by_shard(participants)) {
-                    (Some(plan), replies) => {
-                        Outcome::Replies(self.recorded_replies(&job.request, plan, &replies).await)
-                    }
-                    (None, replies) => self.recorded(&replies, job),
-                }),
+                Answer::Committed(participants) => Some(self.outcome_in(job, by_shard(participants)).await),
                 _ => None,
             },
         )

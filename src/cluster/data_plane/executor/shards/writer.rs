@@ -285,9 +285,11 @@ impl Writer {
     pub(crate) async fn transact(&self, commit: &Commit, asked: &WriteOptions<'_>) -> Result<Ran> {
         let coordinator = commit.coordinator.unwrap_or_else(|| match asked.id {
             Some((id, _)) => self.planner.coordinator_of(id),
-            None => self
-                .planner
-                .coordinator_near(commit.work.keys().copied(), commit.routing_hash()),
+            None => self.planner.coordinator_near(
+                commit.work.keys().copied(),
+                self.router.me(),
+                commit.routing_hash(),
+            ),
         });
         let (work, number) = (&commit.work, self.number_for(asked, coordinator));
         let (id, begun) = (number.id(), Instant::now());

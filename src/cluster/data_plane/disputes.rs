@@ -1,5 +1,7 @@
-//! Remembers the keys on which `WATCH` has kept losing, or scripts have against plain writes. Whoever reads and then writes such a
-//! *disputed* key takes a turn for that (`executor/turns.rs`). Keys are known by their hashes. No result depends on it.
+//! The table of hot keys: remembers the keys on which transactions have lately lost. After several losses a key is *disputed*, and whoever
+//! reads and then writes it takes a turn for that (`executor/turns.rs`). No result depends on it.
+//!
+//! Keys are known by their hashes. A whole shard has an entry like a key, for losses on too many keys to list.
 
 use std::time::Duration;
 
@@ -14,6 +16,16 @@ const LOSSES: u8 = 3;
 const REMEMBERED: Duration = Duration::from_secs(1);
 /// How long it stays so, unless that is renewed.
 const LASTS: Duration = Duration::from_secs(3);
+
+/// The entry that stands for all keys of a shard.
+pub(crate) fn of_shard(shard: u16) -> u64 {
+    u64::from(shard)
+}
+
+/// The entry that counts the turns on a key which have run out, as if they were losses.
+pub(crate) fn of_overruns(key: u64) -> u64 {
+    !key
+}
 
 #[derive(Debug, Default)]
 pub(crate) struct Disputes(Mutex<State>);
@@ -38,7 +50,9 @@ impl State {
 
     /// Returns false if the table is full.
     fn set(&mut self, key: u64, count: u8, now: Instant) -> bool {
-        if !self.keys.contains_key(&key) && CONTENDED_KEYS_MAX.is_reached(self.keys.len()) {
+        // Shards always have room, since they stand in for the keys that have none.
+        let is_shard = u16::try_from(key).is_ok();
+        if !is_shard && !self.keys.contains_key(&key) && CONTENDED_KEYS_MAX.is_reached(self.keys.len()) {
             return false;
         }
         let until = now + if count < LOSSES { REMEMBERED } else { LASTS };
@@ -93,14 +107,18 @@ impl Disputes {
         ends.is_none()
     }
 
-    /// Removes those of the `items` whose keys are not disputed.
-    pub(crate) fn keep_disputed<T>(&self, items: &mut Vec<(u64, T)>) {
-        let (known, now) = (self.0.lock(), Instant::now());
-        items.retain(|(key, _)| {
-            known
-                .losses(*key, now)
-                .is_some_and(|losses| losses.count >= LOSSES)
-        });
+    fn losses(&self, key: u64) -> u8 {
+        let losses = self.0.lock().keys.get(&key).copied();
+        let current = losses.filter(|losses| losses.until > Instant::now());
+        current.map_or(0, |losses| losses.count)
+    }
+
+    pub(crate) fn has_lost_on(&self, key: u64) -> bool {
+        self.losses(key) > 0
+    }
+
+    pub(crate) fn is_disputed(&self, key: u64) -> bool {
+        self.losses(key) >= LOSSES
     }
 }
 
@@ -109,12 +127,6 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
-
-    fn is_disputed(disputes: &Disputes, key: u64) -> bool {
-        let mut keys = vec![(key, ())];
-        disputes.keep_disputed(&mut keys);
-        !keys.is_empty()
-    }
 
     #[tokio::test(start_paused = true)]
     async fn only_frequent_losses_begin_a_dispute() {
@@ -126,7 +138,7 @@ mod tests {
         assert!(disputes.are_over());
         let told = [1, 2, 3, 4].map(|other| disputes.note_loss(vec![1, 10 + other]));
         assert_eq!(told, [vec![], vec![], vec![1], vec![]]);
-        assert!(!disputes.are_over() && is_disputed(&disputes, 1) && !is_disputed(&disputes, 11));
+        assert!(!disputes.are_over() && disputes.is_disputed(1) && !disputes.is_disputed(11));
     }
 
     #[tokio::test(start_paused = true)]
@@ -137,7 +149,7 @@ mod tests {
         advance(LASTS * 2 / 3).await;
         assert_eq!(disputes.renew(vec![1]), [1]);
         advance(LASTS * 2 / 3).await;
-        assert!(is_disputed(&disputes, 1) && !is_disputed(&disputes, 2));
+        assert!(disputes.is_disputed(1) && !disputes.is_disputed(2));
         advance(LASTS).await;
         assert!(disputes.are_over());
     }
