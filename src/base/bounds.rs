@@ -72,7 +72,7 @@ bounds! {
     COPIES_BYTES_MAX = 128 << 20, tiny 1 << 20..=2 << 20, by Test("a_run_waits_for_its_first_copy_and_never_for_further_ones");
     /// Turns in the queue of one shard. Further transactions go on without one.
     TURNS_MAX = 512, tiny 1..=4, by Test("a_full_queue_refuses_turns_until_one_leaves");
-    /// Contended keys that a node remembers, and as many disputed ones. Further ones are ignored.
+    /// Keys with losses that a node remembers, and as many transactions that have lost. Further keys are ignored.
     CONTENDED_KEYS_MAX = 4096, tiny 1..=4, by Swarm;
     /// Watched keys that are absent, in each of the two generations that a leader remembers.
     ABSENT_KEYS_MAX = 64 << 10, tiny 1..=3, by Swarm;

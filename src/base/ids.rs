@@ -57,7 +57,7 @@ impl fmt::Display for GroupId {
 pub type SessionId = u128;
 
 /// The session that a gateway uses for one group. It has one per group, so that a request id names the only
-/// group that can have executed it; watermarks in other groups say nothing about it.
+/// group that can have executed it; watermarks in other groups say nothing about it. The exception is [`GroupId::ANY`].
 #[must_use]
 pub fn gateway_session(node: NodeId, group: GroupId, boot: u32) -> SessionId {
     SessionId::from(node) << 64 | SessionId::from(group.number() + 1) << 32 | SessionId::from(boot)

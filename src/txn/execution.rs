@@ -165,6 +165,13 @@ impl Execution {
         })
     }
 
+    /// Whether only the shortcut can spare it a coordinator (`route.rs`). This must depend on the request alone: otherwise a retry through
+    /// another node could look for the record in the wrong group, and run a second time.
+    #[must_use]
+    pub fn needs_shortcut(&self) -> bool {
+        self.is_recorded_by_number() || self.id.is_some() && self.spans_slots()
+    }
+
     /// Whether one of its conditions can never hold, as after a resumable connection has lost its watches. An earlier copy may have
     /// committed, which its coordinator knows.
     #[must_use]

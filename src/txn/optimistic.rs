@@ -1,5 +1,5 @@
 //! Optimistic transactions, for commands that need data of several shards at once: read all keys with their
-//! versions, run the commands at the gateway ([`Scratch`](super::Scratch)), then commit the writes on condition that
+//! versions, run the commands outside the log ([`Scratch`](super::Scratch)), then commit the writes on condition that
 //! nothing read has changed.
 //!
 //! ```text

@@ -71,7 +71,7 @@ pub async fn serve(driver: &mut impl Driver) -> Result<Outcome> {
             }
             Next::Again => driver.attempt().await,
             Next::Retry(reason) if driver.pause(reason).await => Next::Again,
-            Next::Retry(reason) => return Err(Error::Again(reason)),
+            Next::Retry(reason) => return Err(driver.job().error_for(reason)),
             Next::CheckConditions if driver.has_lost().await => driver.job().ended(Ok(Outcome::Conflict)),
             Next::CheckConditions => Next::Again,
             // This copy had no effect, but the client may have sent another one, whose commit must not be reported as a failure.

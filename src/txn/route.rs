@@ -71,12 +71,9 @@ pub fn classify(request: &Execution, plan: Option<&Plan>, situation: &impl Situa
             _ => Route::Snapshot,
         };
     }
-    // Whether the coordinator records the outcome, not the shard. This must depend on the request alone: otherwise a retry through another
-    // node could look for the record in the wrong group, and run a second time.
-    let by_number = request.is_recorded_by_number() || request.id.is_some() && request.spans_slots();
     // Without keys, the shard might not have the slot at which a later copy looks.
     let has_keys = || Optimistic::keys(&request.commands).is_some_and(|keys| !keys.is_empty());
-    if shards == 1 && (!by_number || request.sending == Sending::First && has_keys()) {
+    if shards == 1 && (!request.needs_shortcut() || request.sending == Sending::First && has_keys()) {
         return Route::Write;
     }
     if may_share(request, Batch::Planned, situation) {

@@ -1,4 +1,4 @@
-//! Values that were read from the shards, and what transactions that run at the gateway have made of them so far. Transactions run one after
+//! Values that were read from the shards, and what transactions that run outside the log have made of them so far. Transactions run one after
 //! another, and each sees what those before it have written. All are then committed together, on condition that nothing that was read has
 //! changed.
 //!

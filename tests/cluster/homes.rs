@@ -309,6 +309,24 @@ fn a_script_that_only_reads_stays_at_a_replica_until_it_writes() {
     assert_eq!([forwarded_of_ten(&[]), forwarded_of_ten(&["write"])], [2, 9]);
 }
 
+#[test]
+fn a_flush_in_a_forwarded_script_is_audited_by_its_gateway() {
+    let nodes = Nodes::start(|text| text);
+    let (guest, _) = guest_and_others(&nodes, "n");
+    let script = "redis.call('flushall') return redis.call('incr', KEYS[1])";
+    assert_eq!(
+        call(&mut nodes.client(guest), &["EVAL", script, "1", "n"]),
+        Reply::Int(1)
+    );
+    eventually("the gateway logs it", TIMEOUT, || {
+        nodes
+            .said(guest)
+            .to_lowercase()
+            .contains("flushall")
+            .then_some(())
+    });
+}
+
 /// Calls a script under the number `seq` of a session.
 fn call_once(client: &mut Client, session: usize, seq: u64, script: &[&str]) -> Reply {
     let (session, seq) = (format!("{session:x}"), seq.to_string());

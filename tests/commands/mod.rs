@@ -26,10 +26,10 @@ fn over_shards(spec: &Spec) -> &'static str {
         Across::ByShard | Across::ByKey(..) => "each shard does its part, in one transaction",
         Across::Elements(_) => "finds the elements, then takes or moves them if nothing has changed",
         Across::WholeValues if spec.group == "scripting" => {
-            "reads its keys, runs at the gateway, commits if nothing has changed"
+            "reads its keys, runs at one leader, commits if nothing has changed"
         }
         Across::WholeValues => {
-            "**moves values:** reads them, computes at the gateway, commits if nothing has changed"
+            "**moves values:** reads them, computes at one leader, commits if nothing has changed"
         }
     }
 }

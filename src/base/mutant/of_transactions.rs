@@ -221,7 +221,7 @@ macro_rules! with_faults_of_transactions {
             LaneNeverFreed "lane-never-freed" "P7" Logs;
 
             // ── The gateway's part
-            /// Commands that ran at the gateway are committed even if the data they read has changed.
+            /// Commands that ran outside the log are committed even if the data they read has changed.
             OptimisticWithoutConditions "optimistic-without-conditions" "P1" Logs;
             /// A watched key is not checked on a shard where the transaction has no commands.
             PlanDropsLoneConditions "plan-drops-lone-conditions" "P1" Logs;

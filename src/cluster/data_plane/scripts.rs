@@ -148,6 +148,8 @@ impl Running {
 
 impl Drop for Running {
     fn drop(&mut self) {
+        // Its task may have been dropped, and with it the timer that ends its thread.
+        self.stop.store(true, Ordering::Relaxed);
         self.scripts.inner.running.lock().remove(&self.number);
     }
 }
@@ -399,6 +401,14 @@ async fn ask_others(request: ScriptRequest, router: &Router) -> Vec<(NodeId, Pee
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_run_stops_when_nobody_waits_for_it() {
+        let running = Scripts::default().begin([], None);
+        let stop = Arc::clone(&running.stop);
+        drop(running);
+        assert!(stop.load(Ordering::Relaxed));
+    }
 
     #[test]
     fn scripts_that_came_with_eval_make_room_for_others() {

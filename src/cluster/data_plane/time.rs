@@ -47,6 +47,19 @@ impl HybridClock {
         }
     }
 
+    /// The latest time that was given or observed.
+    pub(crate) fn latest(&self) -> Micros {
+        self.latest.load(Ordering::SeqCst)
+    }
+
+    /// Follows the [latest](HybridClock::latest) time of a node that has sent a job here, or has run one for this node. So a client's time
+    /// never goes back, wherever its scripts run.
+    pub(crate) fn follow(&self, time: Micros) {
+        if !mutant::is(Mutant::ScriptTimeUnseen) {
+            self.latest.fetch_max(time, Ordering::SeqCst);
+        }
+    }
+
     /// Whether this time or a later one was observed.
     pub(crate) fn has_observed(&self, time: Micros) -> bool {
         self.observed.load(Ordering::SeqCst) >= time

@@ -206,7 +206,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
     }
 }
 
-/// What runs jobs at the gateway.
+/// What runs jobs outside the log.
 pub(crate) struct Computing {
     pub functions: Arc<Functions>,
     pub fetcher: Arc<Fetcher>,
@@ -312,6 +312,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         attempts: attempts(wiring, basics, computing),
     });
     let forwarder = Arc::new(Forwarder {
+        time: Arc::clone(&basics.time),
         settings: state.settings.clone(),
         profiles: Arc::clone(&computing.profiles),
         router: router.clone(),

@@ -89,8 +89,12 @@ impl Service for NodeState {
             PeerRequest::Remote(request) => Box::pin(self.pins.answer(router, id, *request)),
             PeerRequest::Activity(request) => Box::pin(self.activity.answer(router, id, request)),
             PeerRequest::Visit(_) => done(PeerReply::Visited(Visited::RETURNED)),
-            PeerRequest::Job(visit, transactions) => match self.guests.get().and_then(Weak::upgrade) {
-                Some(guests) => Box::pin(guests.host(id, *visit, transactions).map(PeerReply::Visited)),
+            PeerRequest::Job(visit, transactions, time) => match self.guests.get().and_then(Weak::upgrade) {
+                Some(guests) => Box::pin(
+                    guests
+                        .host(id, *visit, transactions, time)
+                        .map(PeerReply::Visited),
+                ),
                 None => done(PeerReply::Visited(Visited::RETURNED)),
             },
             request => match (self.known(router, &request), router.group(id)) {

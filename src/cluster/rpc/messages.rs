@@ -17,7 +17,7 @@ use super::payloads::{
 use super::remote::{RemoteReply, RemoteRequest};
 use super::visits::{Visit, Visited};
 use crate::settings::Setting;
-use quorate_base::{AttemptId, GroupId, Millis, NodeId, Reply, RequestId, TxnId};
+use quorate_base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 use quorate_config::SharedSettings;
 use quorate_machine::commands::Need;
 use quorate_machine::settings::StoredSettings;
@@ -211,8 +211,8 @@ pub enum PeerRequest {
     Loans(BTreeSet<u64>),
     /// A large value that stays at the node while a transaction of the sender uses it.
     Remote(Box<RemoteRequest>),
-    /// Shard: run this job. With the transactions of a pipeline.
-    Job(Box<Visit>, Vec<Transaction>),
+    /// Shard: run this job. With the transactions of a pipeline, and the latest `TIME` of its gateway.
+    Job(Box<Visit>, Vec<Transaction>, Micros),
 }
 
 /// A request that travels with others (`bundles.rs`).
@@ -285,7 +285,7 @@ impl PeerRequest {
     pub fn weight(&self) -> usize {
         match self {
             PeerRequest::Propose(request) => request.weight(),
-            PeerRequest::Job(visit, _) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
+            PeerRequest::Job(visit, ..) => visit.commands.iter().map(|(command, _)| command.weight()).sum(),
             PeerRequest::Begin(txn) | PeerRequest::BeginBatch(txn, _) => {
                 let commands = txn.parts.iter().flat_map(|part| &*part.commands);
                 commands.map(Command::weight).sum()
@@ -414,9 +414,10 @@ impl PeerReply {
     pub fn weight(&self) -> usize {
         match self {
             PeerReply::Response(Response::Replies(replies))
-            | PeerReply::Visited(
-                Visited::Ended(Forwarded::Ended(Outcome::Replies(replies)), _) | Visited::Read(replies, _),
-            ) => replies.iter().map(Reply::weight).sum(),
+            | PeerReply::Visited(Visited::Ran {
+                forwarded: Forwarded::Ended(Outcome::Replies(replies)),
+                ..
+            }) => replies.iter().map(Reply::weight).sum(),
             PeerReply::Seen(seen) => weight_of(seen),
             PeerReply::Remote(reply) => reply.weight(),
             PeerReply::Bundled(all) => all.iter().map(|(_, reply)| reply.weight()).sum(),
@@ -647,8 +648,8 @@ mod tests {
                 &[11, 5, 1, 2][..],
             ),
             (
-                PeerRequest::Job(visit, vec![Transaction { commands, is_strict }]),
-                &[67, 5, 0, 0, 1, 0, 1, 0, 6, 1, 2, 3, 0, 4, 0, 0, 1, 7, 8, 1],
+                PeerRequest::Job(visit, vec![Transaction { commands, is_strict }], 9),
+                &[67, 5, 0, 0, 1, 0, 1, 0, 6, 1, 2, 3, 0, 4, 0, 0, 1, 7, 8, 1, 9],
             ),
         ] {
             assert_eq!(codec::encode(&ask).expect("it can be encoded"), bytes);

@@ -2,11 +2,11 @@
 //! number is *open* while its reply may still be needed. Each request carries a *watermark*, the oldest open number of its session.
 //!
 //! A gateway has a separate session with each group. So an id names the one group that can execute the request, and only that group has to
-//! be asked for the outcome.
+//! be asked for the outcome. Forwarded jobs have a session with [`GroupId::ANY`], since only their run shows which group records them.
 //!
 //! A group keeps the replies from the watermark on, and refuses lower numbers as late duplicates. A request with an unknown outcome stays
-//! open for long, and would make these replies pile up. So the gateway starts a new session when its watermark is [`SESSION_NUMBERS_MAX`]
-//! behind. Open numbers of the old session stay valid.
+//! open for long, and would make these replies pile up. So does a slow script. So the gateway goes on in another session while its
+//! watermark is [`SESSION_NUMBERS_MAX`] behind. It returns to the first one as soon as it can, which releases that one's replies.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub(crate) const UNKNOWN_KEPT: Duration = Duration::from_secs(60);
 pub(crate) struct Numbering {
     node: NodeId,
     /// By the group's number.
-    sessions: Arc<Stripes<BTreeMap<GroupId, Session>>>,
+    sessions: Arc<Stripes<BTreeMap<GroupId, Vec<Session>>>>,
 }
 
-/// The current session with a group.
+/// A session with a group.
 #[derive(Debug)]
 struct Session {
     id: SessionId,
@@ -93,18 +93,24 @@ impl Numbering {
     #[must_use]
     pub(crate) fn begin_several(&self, group: GroupId, count: usize) -> Numbered {
         let mut sessions = self.sessions.of(group.number());
-        let new = || Session {
+        let sessions = sessions.entry(group).or_default();
+        let has_room = |session: &Session| !SESSION_NUMBERS_MAX.is_reached(session.is_open.len() + count - 1);
+        let at = sessions
+            .iter()
+            .position(|session| session.is_open.is_empty() || has_room(session));
+        let at = at.unwrap_or_else(|| {
             // Random, since numbers restart at 1 with the process: in an old session, a new write would be taken for a duplicate.
-            id: gateway_session(self.node, group, random_u64() as u32),
-            is_open: VecDeque::new(),
-            oldest: 1,
-        };
-        let session = sessions.entry(group).or_insert_with(new);
-        if SESSION_NUMBERS_MAX.is_reached(session.is_open.len() + count - 1) {
-            // The numbers go on, so that they stay unique even if the new session should get the id of an old one.
-            let oldest = session.next();
-            *session = Session { oldest, ..new() };
-        }
+            let boot = sessions
+                .last()
+                .map_or_else(|| random_u64() as u32, |last| (last.id as u32).wrapping_add(1));
+            sessions.push(Session {
+                id: gateway_session(self.node, group, boot),
+                is_open: VecDeque::new(),
+                oldest: 1,
+            });
+            sessions.len() - 1
+        });
+        let session = &mut sessions[at];
         let first = RequestId {
             session: session.id,
             seq: session.next(),
@@ -122,13 +128,13 @@ impl Numbering {
         }
     }
 
-    /// Whether this number of a current session has yet to be assigned.
+    /// Whether this number of one of its sessions has yet to be assigned.
     #[must_use]
     pub(crate) fn is_ahead(&self, id: RequestId) -> bool {
         gateway_of(id.session).is_some_and(|(_, group)| {
             let sessions = self.sessions.of(group.number());
-            let session = sessions.get(&group);
-            session.is_some_and(|session| session.id == id.session && id.seq >= session.next())
+            let mut sessions = sessions.get(&group).into_iter().flatten();
+            sessions.any(|session| session.id == id.session && id.seq >= session.next())
         })
     }
 }
@@ -136,8 +142,8 @@ impl Numbering {
 impl Drop for Open {
     fn drop(&mut self) {
         let mut sessions = self.numbering.sessions.of(self.group.number());
-        let session = sessions.get_mut(&self.group);
-        if let Some(session) = session.filter(|session| session.id == self.first.session) {
+        let mut sessions = sessions.get_mut(&self.group).into_iter().flatten();
+        if let Some(session) = sessions.find(|session| session.id == self.first.session) {
             session.close(self.first.seq, self.count);
         }
     }
@@ -205,8 +211,15 @@ mod tests {
             next.below, next.id.seq,
             "the new session has no older open number"
         );
+        let first = unknown.id.session;
         drop(unknown);
-        assert_eq!(numbering.begin(group).below, next.id.seq);
+        let back = numbering.begin(group);
+        assert_eq!(
+            (back.id.session, back.below),
+            (first, back.id.seq),
+            "that releases the replies"
+        );
+        drop(back);
         drop(next);
         for _ in 0..2 * SESSION_NUMBERS_MAX.get() {
             let session = numbering.begin(group).id.session;

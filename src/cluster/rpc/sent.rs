@@ -18,7 +18,7 @@ pub enum Sent {
     /// One that it shares with other clients' commands.
     Shared(TxnId),
     Read(GroupId),
-    /// A run of scripts at the gateway.
+    /// A run of scripts.
     Ran(Duration),
     /// A wait at the gateway, or at the home of its keys. Nodes know it since wire version 20.
     Waited(Wait, Duration),

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::sent::Sent;
-use quorate_base::{NodeId, Reply};
+use quorate_base::{Micros, NodeId};
 use quorate_machine::{Command, Condition};
 use quorate_txn::{Forwarded, Number};
 
@@ -28,12 +28,19 @@ pub struct Visit {
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub enum Visited {
-    /// With what the leader has sent to groups for the job, for the slow log.
+    /// Only for [`Visited::RETURNED`], which nodes of 0.4.0 understand too.
     Ended(Forwarded, Vec<Sent>),
     /// Nothing was run, because the leader lacks the text of a script.
     NeedsScripts,
-    /// As `Ended`, for a job whose scripts have lately only read.
-    Read(Vec<Reply>, Vec<Sent>),
+    Ran {
+        forwarded: Forwarded,
+        /// What the leader has sent to groups for the job, for the slow log.
+        sent: Vec<Sent>,
+        /// Whether its scripts have lately only read.
+        only_reads: bool,
+        /// The latest `TIME` of the leader.
+        time: Micros,
+    },
 }
 
 impl Visited {

@@ -36,7 +36,7 @@ impl Running<'_> {
     }
 
     fn can_mix(&self, item: &Item) -> bool {
-        // Another item may make the whole commit run at the gateway, so commands that only a shard can run, as `LOCK`, stay out.
+        // Another item may make the whole commit run outside the log, so commands that only a shard can run, as `LOCK`, stay out.
         let joins = |command: &Command| self.can_join(command, Sharing::Unnumbered);
         match item {
             Item::Run(command) => joins(command),

@@ -7,7 +7,7 @@ use super::transfer::Transfer;
 use super::{Call, Command, ExpireWhen, Expiry, find, hashes, parse_plain};
 use quorate_base::Reply;
 
-/// How a shard can repeat what a write has done at a gateway.
+/// How a shard can repeat what a write has done outside the log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Effect {
     /// The same command has the same effect.

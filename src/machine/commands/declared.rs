@@ -130,7 +130,7 @@ impl Command {
         }
     }
 
-    /// Whether it commits what has run at a gateway. Its reply has nothing of its arguments, and it shares no large value with that run.
+    /// Whether it commits what has run outside the log. Its reply has nothing of its arguments, and it shares no large value with that run.
     pub(crate) fn is_effect(&self) -> bool {
         match self {
             Command::Put { value, .. } => !matches!(value, Some((crate::values::Value::Large(_), _))),

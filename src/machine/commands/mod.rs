@@ -185,7 +185,7 @@ pub enum Command {
     Flush,
     /// A command that only the table defines. It is stored as its name and arguments.
     Call(Call),
-    /// A script or a function. Runs at the gateway and is never in the log.
+    /// A script or a function. Runs outside the log.
     Eval(Arc<Eval>),
     /// Internal: stores a value with its absolute expiry, or removes the key. Optimistic transactions commit their
     /// writes with it.
@@ -197,7 +197,7 @@ pub enum Command {
     Fetch {
         keys: Vec<Bytes>,
     },
-    /// Internal: replies with `replies`. A transaction that ran at the gateway records its replies with it, where a
+    /// Internal: replies with `replies`. A transaction that ran outside the log records its replies with it, where a
     /// retry finds them. `key` chooses the shard.
     RecordedReplies {
         key: Bytes,
@@ -230,7 +230,7 @@ pub enum Command {
         key: Bytes,
         messages: Vec<ChannelMessage>,
     },
-    /// Internal: repeats what a transaction has done at a gateway.
+    /// Internal: repeats what a transaction has done outside the log.
     Redo(Arc<Redo>),
     /// Internal: creates, describes, extends or removes a change feed.
     Feed {

@@ -1,4 +1,4 @@
-//! `EVAL`, `FCALL` and their variants as commands. They run at the gateway (`script/`); only what they write is logged.
+//! `EVAL`, `FCALL` and their variants as commands. They run outside the log (`script/`); only what they write is logged.
 
 use std::fmt;
 use std::sync::Arc;

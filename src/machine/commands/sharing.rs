@@ -5,7 +5,7 @@
 //! | the commit | demands |
 //! |---|---|
 //! | its commands surely run at their shards | [`Sharing::AtShard`] |
-//! | it may be computed at a gateway, if it has a script or its keys are contended | [`Sharing::Unnumbered`] |
+//! | it may be computed outside the log, if it has a script | [`Sharing::Unnumbered`] |
 //! | it is one step of a resumable connection, whose replies are recorded under one number | [`Sharing::Always`] |
 //!
 //! Whether sharing is worth it is for the callers to say: `txn/route.rs` for clients, and `gateway/burst/` for pipelines.

@@ -1,5 +1,5 @@
 //! `SORT`. A pattern after `BY` or `GET` refers to keys that only the elements determine. A command with such patterns
-//! runs as a script at the gateway, which can fetch keys that it didn't name.
+//! runs as a script outside the log, which can fetch keys that it didn't name.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

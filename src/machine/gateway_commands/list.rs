@@ -78,7 +78,7 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
         effect: Ordinary, cut_off: Answers, listed: Since("1.0.0"),
         tags: &[Probe, Tip("nondeterministic_output"), Tip("request_policy:all_shards"), Tip("response_policy:special")], docs: AS_REDIS,
     }
-    "script" "LOAD, EXISTS, FLUSH scripts by their SHA-1; KILL ends those that run on this node." {
+    "script" "LOAD, EXISTS, FLUSH scripts by their SHA-1; KILL ends those of this node's clients." {
         handler: server(script),
         group: "scripting", in_multi: Queued, in_scripts: Forbidden, monitored: true, subcommands: Checked(clients::SCRIPT),
         arity: -2, flags: [], acl: [Slow], keys: &[],

@@ -45,7 +45,7 @@ pub struct Grants {
 }
 
 impl Grants {
-    /// No tokens, for commands that run at a gateway.
+    /// No tokens, for commands that run outside the log.
     pub const NONE: Grants = Grants {
         entry: 0,
         next: 0,

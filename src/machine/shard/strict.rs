@@ -51,7 +51,7 @@ pub(crate) fn failed(strict: bool, commands: &[Command], replies: &[Reply]) -> O
     }
     let ran = (0..).zip(commands.iter().zip(replies));
     let mut failed = ran.filter(|(_, (command, reply))| match (command, reply) {
-        // The commands ran at the gateway, and these are their replies.
+        // The commands ran outside the log, and these are their replies.
         (Command::RecordedReplies { .. }, Reply::Array(replies)) => replies.iter().any(Reply::is_error),
         (_, reply) => reply.is_error(),
     });

@@ -64,7 +64,7 @@ pub(super) fn elements(value: Option<ValueRef<'_>>) -> usize {
 /// The `len` of a [`Yield::Peak`] for a stream that has lost a new entry.
 pub(super) const ENTRY_DELETED: usize = usize::MAX;
 
-/// Finds the [`Yield::Peak`]s of a batch that runs at a gateway.
+/// Finds the [`Yield::Peak`]s of a batch that runs outside the log.
 #[derive(Debug, Default)]
 pub struct Peaks {
     lengths: BTreeMap<Bytes, usize>,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::job::{Job, Next};
 use crate::{Execution, Outcome, Route, Sending};
-use quorate_base::{Error, GroupId, Mutant, RequestId, Result, Rollback, mutant};
+use quorate_base::{Error, GroupId, Mutant, RequestId, Result, RetryReason, Rollback, mutant};
 
 /// The number under which a job's outcome is recorded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,9 +92,10 @@ impl Job {
         self.is_guest
     }
 
-    /// Whether a forwarded job goes back to its gateway instead of being tried again.
+    /// Whether a forwarded job goes back to its gateway instead of being tried again. One on all keys does, since only the gateway can
+    /// write its `FLUSHALL` to the audit log.
     pub(crate) fn has_to_return(&self) -> bool {
-        self.is_guest && (self.has_own_txn || self.timeouts > 0)
+        self.is_guest && (self.needs_all || self.has_own_txn || self.timeouts > 0)
     }
 
     pub(super) fn may_have_copies(&self) -> bool {
@@ -111,6 +112,20 @@ impl Job {
                 Some(Route::Commit | Route::Merge) => !self.request.only_reads(),
                 _ => false,
             }
+    }
+
+    /// The error if there is no time for another try.
+    pub(crate) fn error_for(&self, reason: RetryReason) -> Error {
+        match self.number {
+            // A shard records no such refusal, so a try that got no answer may still commit there.
+            Some(Number { id, .. }) if self.is_shortcut_open && self.request.needs_shortcut() => {
+                Error::Unknown {
+                    id,
+                    why: Error::Again(reason).to_string(),
+                }
+            }
+            _ => Error::Again(reason),
+        }
     }
 
     pub(crate) fn note_shortcut_closed(&mut self) {

@@ -15,7 +15,7 @@ use crate::data_plane::jobs::Scheduled;
 use crate::data_plane::scripts::Scripts;
 use crate::rpc::known_users::KnownUsers;
 use crate::rpc::visits::{Visit, Visited};
-use quorate_base::{Error, GroupId, fail_point};
+use quorate_base::{Error, GroupId, Micros, fail_point};
 use quorate_machine::Command;
 use quorate_machine::commands::Guard;
 use quorate_txn::{Execution, Forwarded, Job, Outcome, Transaction};
@@ -52,12 +52,15 @@ impl Guests {
         shard: GroupId,
         visit: Visit,
         transactions: Vec<Transaction>,
+        time: Micros,
     ) -> Visited {
         let Executor { planner, batches, .. } = &*self.executor;
         // The gateway then runs it, and so learns who leads.
         if !planner.router.group(shard).is_some_and(|group| group.is_leader()) {
             return Visited::RETURNED;
         }
+        let clock = &batches.attempts.time.hybrid;
+        clock.follow(time);
         let (context, deadline) = (Context::default(), Instant::now() + home_timeout(planner));
         let mut limit = TimeLimit::until(planner, &context, deadline);
         let (request, is_denied) = (request_of(&visit, transactions), Arc::default());
@@ -83,10 +86,11 @@ impl Guests {
         if matches!(forwarded, Forwarded::Ended(Outcome::Replies(_))) {
             fail_point!("home-committed", |_| std::process::abort());
         }
-        let has_read = reading.is_some_and(|commands| !batches.profiles.of(&commands).writes);
-        match (forwarded, context.sent.shared().to_vec()) {
-            (Forwarded::Ended(Outcome::Replies(replies)), sent) if has_read => Visited::Read(replies, sent),
-            (forwarded, sent) => Visited::Ended(forwarded, sent),
+        Visited::Ran {
+            forwarded,
+            sent: context.sent.shared().to_vec(),
+            only_reads: reading.is_some_and(|commands| !batches.profiles.of(&commands).writes),
+            time: clock.latest(),
         }
     }
 
@@ -194,7 +198,7 @@ mod tests {
                 reservation: None,
                 gateway: 1,
             };
-            let PeerRequest::Job(visit, _) = visit_of(&one, number, 0) else {
+            let PeerRequest::Job(visit, ..) = visit_of(&one, number, 0, 0) else {
                 unreachable!("it makes a visit")
             };
             let at_home = Execution {

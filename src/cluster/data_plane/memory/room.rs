@@ -1,4 +1,4 @@
-//! Determines what the commands of one log entry, or of one transaction at the gateway, may claim (`machine/overlay/room.rs`).
+//! Determines what the commands of one log entry, or of one transaction outside the log, may claim (`machine/overlay/room.rs`).
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

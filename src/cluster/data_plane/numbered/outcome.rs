@@ -8,7 +8,7 @@
 //!                                            └─ no group knows it ───▶ log a `Withdraw` in each, and look at the answers again
 //! ```
 //!
-//! **Why "aborted" is final.** A gateway's id names the one group that can execute it; any other id may reach
+//! **Why "aborted" is final.** A gateway's id mostly names the one group that can execute it; any other id may reach
 //! every group. Each of these groups has logged that it refuses the id. A request with that id that arrives
 //! later, be it the first copy or a retry, comes after that log entry and is refused as well. So is a
 //! transaction that asks to be staged. The refusal of a single group is not enough, because an earlier lookup

@@ -172,7 +172,7 @@ impl Questions {
 /// The table at the top. `known` is what all groups have reported together.
 fn choose(id: RequestId, is_gateways: bool, asker: &Asker, known: &SessionReport) -> Vec<Candidate> {
     let own = asker.user.session(id.session);
-    // A gateway's session has one group, and is there for as long as the gateway writes to it.
+    // A gateway's session is there for as long as the gateway writes to it.
     let is_remembered = known.is_used || is_gateways && known.sessions.contains(&id.session);
     let is_sure = is_remembered || asker.is_recent || !known.may_have_forgotten;
     let sessions: BTreeSet<SessionId> = if is_gateways || known.is_used || SessionOwner::is_in(id.session) {

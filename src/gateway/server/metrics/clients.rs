@@ -44,7 +44,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
     );
     page.counters(
         "quorate_sent_home_total",
-        "Scripts and transactions on contended keys that were forwarded to their owner node for batching",
+        "Scripts and other computed jobs that were forwarded to the leader of their keys",
         status::sent_home(node).map(|(name, count)| (labels(&[("outcome", name)]), count)),
     );
 }

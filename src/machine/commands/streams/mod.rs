@@ -40,7 +40,7 @@ pub use producing::message_id;
 pub(crate) use progress::added_up_to;
 pub use reading::has_block_option;
 
-/// Refuses a command for queues under older rules. Leaders refuse to log it then, but scripts run their commands at a gateway.
+/// Refuses a command for queues under older rules. Leaders refuse to log it then, but scripts run their commands outside the log.
 fn needs_queues(view: &Overlay<'_>) -> Result<(), Reply> {
     if view.rules() < Rules::QUEUES {
         return Err(Reply::err(format!("ERR {NOT_FINAL}")));

@@ -149,6 +149,9 @@ impl Attempts {
         {
             return Err(recalled.map_or_else(Tried::Error, Tried::Ended));
         }
+        if matches!(batch, [one] if one.job.is_alone && self.records.is_given_up(&one.job)) {
+            return Err(Tried::NumberUsed);
+        }
         let keys = keys_of(batch.iter().map(|one| &one.job));
         // Jobs on all keys take turns with each other, before any other turn. Each would use up the other's reservation.
         let _all = match &*batch {

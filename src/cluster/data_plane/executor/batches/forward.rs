@@ -20,13 +20,14 @@ use crate::data_plane::executor::shards::number::Number as OpenNumber;
 use crate::data_plane::executor::shards::options::WriteOptions;
 use crate::data_plane::executor::shards::records::Records;
 use crate::data_plane::executor::shards::writer::Writer;
+use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::jobs::{Jobs, Scheduled};
 use crate::data_plane::profiles::ScriptProfiles;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::rpc::visits::{Visit, Visited};
 use crate::settings::Settings;
-use quorate_base::{GroupId, NodeId, Result};
+use quorate_base::{GroupId, Micros, NodeId, Result};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Rules};
 use quorate_txn::{Execution, Forwarded, Job, Next, Number, Outcome};
@@ -50,7 +51,7 @@ fn may_leave(request: &Execution) -> bool {
 }
 
 /// `text_bytes_max`: scripts with longer texts are sent without them.
-pub(crate) fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -> PeerRequest {
+pub(crate) fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize, time: Micros) -> PeerRequest {
     let request = &one.job.request;
     let sent = |command: &Command| {
         let mut command = command.clone();
@@ -73,7 +74,7 @@ pub(crate) fn visit_of(one: &Scheduled, number: Number, text_bytes_max: usize) -
         number,
         user: evals(request).find_map(|eval| Some(eval.guard.as_ref()?.user().clone())),
     };
-    PeerRequest::Job(Box::new(visit), request.transactions.clone())
+    PeerRequest::Job(Box::new(visit), request.transactions.clone(), time)
 }
 
 /// A forwarded job whose home has not told the outcome.
@@ -91,6 +92,7 @@ pub(crate) fn home_timeout(planner: &Planner) -> Duration {
 pub(crate) struct Forwarder {
     pub router: Router,
     pub settings: Settings,
+    pub time: Arc<ClusterTime>,
     pub profiles: Arc<ScriptProfiles>,
     pub jobs: Arc<Jobs>,
     pub planner: Arc<Planner>,
@@ -116,7 +118,8 @@ impl Forwarder {
             // Any replica will do, so it leaves only if there is none here.
             shards().find(|&shard| !self.router.has_replica(GroupId::Shard(shard)))?
         } else {
-            shards().min().unwrap_or_else(|| ring.shard_of(&[]))
+            // Without keys, nothing tells which of several shards a script needs.
+            shards().min().or((ring.shards() == 1).then_some(0))?
         };
         let node = self.router.leader(GroupId::Shard(shard));
         (node != self.router.me() && may_leave(&job.request)).then_some(Home { node, shard })
@@ -152,27 +155,7 @@ impl Forwarder {
                 .note_sent(shard, one.job.request.commands.len());
         }
         crate::rpc::failpoints::forwarded();
-        let mut visited = self
-            .ask_home(context, home, visit_of(one, number, SHORT_BYTES))
-            .await;
-        if matches!(visited, Some(Visited::NeedsScripts)) {
-            visited = self
-                .ask_home(context, home, visit_of(one, number, usize::MAX))
-                .await;
-        }
-        let forwarded = match visited {
-            Some(Visited::Ended(forwarded, sent)) => {
-                context.sent.add(&sent);
-                forwarded
-            }
-            Some(Visited::Read(replies, sent)) => {
-                context.sent.add(&sent);
-                self.profiles.note_read(&one.job.request.commands);
-                Forwarded::Ended(Outcome::Replies(replies))
-            }
-            Some(Visited::NeedsScripts) => Forwarded::Returned,
-            None => Forwarded::Unknown,
-        };
+        let forwarded = self.visit(context, one, number, home).await;
         let (counts, is_unknown) = (&self.jobs.sent_home, matches!(forwarded, Forwarded::Unknown));
         counts.looked_up.add(u64::from(is_unknown));
         self.router.unanswered().add(u64::from(is_unknown));
@@ -192,6 +175,31 @@ impl Forwarder {
             _ => counts.committed.add(1),
         }
         (next, None)
+    }
+
+    async fn visit(&self, context: &Context, one: &Scheduled, number: Number, home: Home) -> Forwarded {
+        for text_bytes_max in [SHORT_BYTES, usize::MAX] {
+            let request = visit_of(one, number, text_bytes_max, self.time.hybrid.latest());
+            match self.ask_home(context, home, request).await {
+                Some(Visited::Ran {
+                    forwarded,
+                    sent,
+                    only_reads,
+                    time,
+                }) => {
+                    context.sent.add(&sent);
+                    self.time.hybrid.follow(time);
+                    if only_reads {
+                        self.profiles.note_read(&one.job.request.commands);
+                    }
+                    return forwarded;
+                }
+                Some(Visited::Ended(forwarded, _)) => return forwarded,
+                Some(Visited::NeedsScripts) => {}
+                None => return Forwarded::Unknown,
+            }
+        }
+        Forwarded::Returned
     }
 
     /// Settles the number under which a job was forwarded. Returns its outcome if the home has committed it.

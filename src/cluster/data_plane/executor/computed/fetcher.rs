@@ -1,4 +1,4 @@
-//! Fetches the values of keys, for commands that run at the gateway.
+//! Fetches the values of keys, for commands that run outside the log.
 //!
 //! Values from a replica on this node are shared, not copied. So if another node leads the shard, only small
 //! values may come from there; for large ones, the gateway waits until its own replica has caught up. Without a replica, large

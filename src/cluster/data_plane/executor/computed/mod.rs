@@ -1,4 +1,4 @@
-//! Jobs that run at the gateway, on values that were read before. Their results count only once `batches/` has committed them.
+//! Jobs that run outside the log, on values that were read before. Their results count only once `batches/` has committed them.
 
 mod dispatch;
 pub(crate) mod fetcher;

@@ -1,4 +1,4 @@
-//! Runs transactions at the gateway, one after another on the same values. They may include scripts, which may take long, so a batch gets a
+//! Runs transactions outside the log, one after another on the same values. They may include scripts, which may take long, so a batch gets a
 //! thread of its own. But changing threads costs more than a short script, so a batch that is known to be short runs in place. It is
 //! repeated in a thread if it isn't short after all. With a thread for every batch, `EVAL` on random keys has about 0.8 times the throughput.
 

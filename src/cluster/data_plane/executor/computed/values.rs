@@ -1,4 +1,4 @@
-//! The values for commands that run at the gateway: those of the keys that they name are read before the run, those of keys that scripts
+//! The values for commands that run outside the log: those of the keys that they name are read before the run, those of keys that scripts
 //! find are read on the way ([`Outside`]).
 
 use std::cell::{Cell, OnceCell, RefCell};

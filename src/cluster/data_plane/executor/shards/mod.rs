@@ -1,4 +1,4 @@
-//! Sends requests whose commands run at their shards, in contrast to scripts and other jobs that run at the gateway (`computed/`).
+//! Sends requests whose commands run at their shards, in contrast to scripts and other jobs that run outside the log (`computed/`).
 
 pub(crate) mod bundles;
 pub(crate) mod independent;

@@ -24,7 +24,9 @@ use crate::rpc::sent::Sent;
 use quorate_base::slot::slot_of;
 use quorate_base::{Error, GroupId, Millis, Mutant, Reply, RequestId, Result, Rollback, mutant};
 use quorate_machine::map::ClusterMap;
-use quorate_machine::{Body, Condition, Decision, Mode, Read, Refusal, Request, Response, Seen};
+use quorate_machine::{
+    Body, Condition, Decision, Fate, Machine, Mode, Read, Refusal, Request, Response, Seen,
+};
 use quorate_ring::Ring;
 use quorate_txn::{Answer, Execution, Job, Optimistic, Outcome, Plan};
 
@@ -174,6 +176,28 @@ impl Records {
             }
         };
         Err(Error::Unknown { id: number.id, why })
+    }
+
+    /// Whether the gateway of a forwarded job has closed its shortcut, as when its client has hung up. Then a slow script needn't run.
+    pub(crate) fn is_given_up(&self, job: &Job) -> bool {
+        let Some(number) = job
+            .number
+            .filter(|number| job.is_guest() && !number.may_have_copies)
+        else {
+            return false;
+        };
+        let shard = self
+            .planner
+            .ring()
+            .shard_of(&Optimistic::record_key(&job.request.commands));
+        let is_refused = |machine: &Machine| {
+            machine
+                .as_shard()
+                .is_some_and(|it| it.fate(number.id) == Fate::Refused)
+        };
+        self.router
+            .live_replica(GroupId::Shard(shard))
+            .is_some_and(|group| group.peek(is_refused))
     }
 
     async fn probe(
