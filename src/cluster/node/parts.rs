@@ -312,6 +312,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         attempts: attempts(wiring, basics, computing),
     });
     let forwarder = Arc::new(Forwarder {
+        disputes: Arc::clone(&state.disputes),
         time: Arc::clone(&basics.time),
         settings: state.settings.clone(),
         profiles: Arc::clone(&computing.profiles),

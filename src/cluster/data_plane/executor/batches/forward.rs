@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use crate::data_plane::disputes::Disputes;
 use crate::data_plane::executor::computed::runner::evals;
 use crate::data_plane::executor::context::Context;
 use crate::data_plane::executor::planner::Planner;
@@ -92,6 +93,7 @@ pub(crate) fn home_timeout(planner: &Planner) -> Duration {
 pub(crate) struct Forwarder {
     pub router: Router,
     pub settings: Settings,
+    pub disputes: Arc<Disputes>,
     pub time: Arc<ClusterTime>,
     pub profiles: Arc<ScriptProfiles>,
     pub jobs: Arc<Jobs>,
@@ -113,10 +115,24 @@ impl Forwarder {
         }
         let ring = self.planner.ring();
         let shards = || job.keys.iter().map(|key| ring.shard_of(key));
+        let is_here = |shard: u16| self.router.has_replica(GroupId::Shard(shard));
+        // Two keys on two shards need two phases anywhere, and a woken client is waited for only briefly (P19). So these jobs take the
+        // further hop only if they would lose here.
+        let is_pair = job.keys.len() == 2 && shards().min() != shards().max() && shards().all(is_here);
+        let has_lost = || {
+            job.conflicts > 0
+                || job
+                    .keys
+                    .iter()
+                    .any(|key| self.disputes.has_lost_on(key_hash(key)))
+        };
+        if (is_pair || job.request.is_blocking()) && !has_lost() {
+            return None;
+        }
         let only_reads = !profile.writes || job.request.only_reads();
         let shard = if only_reads {
             // Any replica will do, so it leaves only if there is none here.
-            shards().find(|&shard| !self.router.has_replica(GroupId::Shard(shard)))?
+            shards().find(|&shard| !is_here(shard))?
         } else {
             // Without keys, nothing tells which of several shards a script needs.
             shards().min().or((ring.shards() == 1).then_some(0))?
