@@ -1,5 +1,5 @@
-//! What commands that ran outside the log have done to each key, in the form in which it is committed: the new value, or commands that make the
-//! same changes. Adding an element to a large collection costs as much as the element that way, not as the collection.
+//! What commands that ran outside the log have done to each key, in the form in which it is committed: the new value, or commands that make
+//! the same changes. Adding an element to a large collection costs as much as the element that way, not as the collection.
 //!
 //! Such commands are committed with the time at which they ran (`cluster/data_plane/executor/time.rs`).
 

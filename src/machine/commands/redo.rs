@@ -1,5 +1,5 @@
-//! Repeats commands that have run outside the log, at the time at which they ran there. The transaction's conditions ensure that they find the
-//! same values, so they have the same effect. `effects.rs` decides when that is cheaper than to store the new values.
+//! Repeats commands that have run outside the log, at the time at which they ran there. The transaction's conditions ensure that they find
+//! the same values, so they have the same effect. `effects.rs` decides when that is cheaper than to store the new values.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

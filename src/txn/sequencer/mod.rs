@@ -54,7 +54,8 @@ use quorate_base::limits::TIMED_WAIT_MS;
 use quorate_base::{Millis, Mutant, mutant};
 use quorate_machine::{Body, Machine, Preview, Request, RequestOption, Shard, Yield};
 
-/// The longest delay of follow-ups. A coordinator waits a little longer for acknowledgements, or else needs a further entry (`committing.rs`).
+/// The longest delay of follow-ups. A coordinator waits a little longer for acknowledgements, or else needs a further entry
+/// (`committing.rs`).
 const LINGER: Duration = Duration::from_millis(45);
 /// The same if feeds or the caches of clients learn of a commit only when it is applied.
 const FOLLOWED_LINGER: Duration = Duration::from_millis(10);

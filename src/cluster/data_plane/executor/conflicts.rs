@@ -34,8 +34,8 @@ use quorate_machine::Condition;
 use quorate_machine::key_table::key_hash;
 use quorate_txn::Job;
 
-/// After so many losses in a row, the keys that have changed become disputed. After twice as many all keys of the transaction do, since it may
-/// be another one each time.
+/// After so many losses in a row, the keys that have changed become disputed. After twice as many all keys of the transaction do, since it
+/// may be another one each time.
 const STREAK: u8 = 3;
 /// Time for the read. It waits for locks, and a transaction that holds them may be stuck.
 const READ: Duration = Duration::from_millis(500);

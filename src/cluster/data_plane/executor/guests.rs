@@ -135,8 +135,8 @@ impl Guests {
         Ok(one)
     }
 
-    /// A guard that stops a script at the first call that its user may not make, by setting the `flags`. The script then runs at its gateway, which logs the
-    /// refusal with the client. `None` if the user isn't known here.
+    /// A guard that stops a script at the first call that its user may not make, by setting the `flags`. The script then runs at its
+    /// gateway, which logs the refusal with the client. `None` if the user isn't known here.
     fn guest_guard(&self, user: Bytes, flags: [Arc<AtomicBool>; 2]) -> Option<Guard> {
         let rights = self.guards.get()?(&self.users, &user)?;
         Some(Guard::new(user, move |command, calls| {

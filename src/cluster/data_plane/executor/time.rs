@@ -1,5 +1,5 @@
-//! The time at which commands run outside the log. Keys expire by the time of their shard, so their TTLs have to count from that, and not from
-//! the gateway's clock. With a clock that is behind, `SET … PX` would end early. With one that is ahead, `PEXPIREAT` would.
+//! The time at which commands run outside the log. Keys expire by the time of their shard, so their TTLs have to count from that, and not
+//! from the gateway's clock. With a clock that is behind, `SET … PX` would end early. With one that is ahead, `PEXPIREAT` would.
 //!
 //! Usually all nodes agree on the time. They differ by small skews, and by larger ones while only two clocks are known (`raft/clocks.rs`). A
 //! transaction has one time, so if the leaders of its shards disagree, it takes the latest.

@@ -1,5 +1,6 @@
-//! Forwards a computed job that writes to its *home*, the leader of the first of its shards. There it finds its values, and shares batches with
-//! the jobs of all gateways instead of making them fail. The first shard, since jobs on the same few keys then mostly have the same home.
+//! Forwards a computed job that writes to its *home*, the leader of the first of its shards. There it finds its values, and shares batches
+//! with the jobs of all gateways instead of making them fail. The first shard, since jobs on the same few keys then mostly have the same
+//! home.
 //!
 //! The job travels with a number: its client's, or one of its gateway. The commit records the replies under it. So if the home doesn't
 //! answer, the gateway settles the number, and then answers its client or runs the job itself.
