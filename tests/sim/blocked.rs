@@ -85,8 +85,8 @@ const CASES: [(&[&str], &str); 13] = [
         "RPUSH LIST job; MULTI; LPOP LIST; LPOP OTHER:done; EXEC",
     ),
 ];
-/// The time for a client to reach its wait queues.
-const JOIN: Duration = Duration::from_millis(60);
+/// The time for a client to reach its wait queues, even by a detour and behind the locks of the last case.
+const JOIN: Duration = Duration::from_millis(100);
 
 /// Sends commands to database 1, since the keys of the final checks must not be flushed. Returns the last reply.
 pub async fn send(host: usize, lines: &str) -> Frame {

@@ -19,7 +19,7 @@ const SKEW_MS_MAX: i64 = 95;
 /// Stores the time, and replies by how much it is later than the stored one.
 const TIMED: &str = "local time = redis.call('time')
     local now = time[1] .. string.format('%06d', time[2])
-    return now - (redis.call('getset', KEYS[1], now) or 0)";
+    return now - (redis.call('getset', 'time', now) or 0)";
 
 impl World<'_> {
     /// The scenario, up to the point where all faults are repaired.
@@ -73,7 +73,9 @@ impl Worker {
     }
 
     async fn store_time(&mut self) {
-        let Sent::Replied(replies) = self.send(&[command(&["EVAL", TIMED, "1", "time"])]).await else {
+        // Unless it declares the key, it runs at its gateway, and so by another clock than at the key's leader.
+        let declared = if self.rng.random_bool(0.5) { "1" } else { "0" };
+        let Sent::Replied(replies) = self.send(&[command(&["EVAL", TIMED, declared, "time"])]).await else {
             return;
         };
         if let Verdict::Done(reply) = verdict(&replies[0]) {

@@ -81,7 +81,7 @@ hunts! {
         new_replica_takes_any_term: 11, STALE;
     }
     OF_EXPIRING {
-        commit_time_ignored: 0, "ABORTED";
+        commit_time_ignored: 0, "a script is not committed during the expiries";
         coordinators_unreserved: 0, "a script is not committed beside writes";
     }
     OF_FEEDS {
@@ -171,7 +171,7 @@ hunts! {
         forgotten_commits_delivered: 0, "a message comes twice";
     }
     OF_SCRIPTS {
-        script_time_unseen: 8, "a script's time";
+        script_time_unseen: 2, "a script's time";
         silent_home_taken_for_abort: 18, CYCLE;
     }
     OF_SHARDS {
