@@ -22,6 +22,7 @@ use crate::data_plane::executor::planner::Planner;
 use crate::data_plane::executor::shards::plans::Plans;
 use crate::data_plane::executor::time::ClusterTime;
 use crate::data_plane::executor::time_limit::TimeLimit;
+use crate::data_plane::executor::turns::is_of_read;
 use quorate_base::limits::SMALL_VALUES_BYTES;
 use quorate_base::{Mutant, Result, RetryReason, mutant};
 use quorate_machine::Condition;
@@ -130,13 +131,14 @@ impl DraftReads {
         Ok(Some(self.changed_key(context, &all).await))
     }
 
-    /// The key of the first condition that fails. Shards don't tell it, so the keys are read once more. If that finds none, a key has been
-    /// created and deleted again, or its shard doesn't answer, and the result is a guess.
+    /// The key of the first condition that fails. Shards don't tell it, so the keys are read once more. If that finds none, a check has
+    /// failed, a key has been created and deleted again, or its shard doesn't answer, and the result is a guess.
     pub(super) async fn changed_key(&self, context: &Context, conditions: &[Condition]) -> Bytes {
         let changed = self.conflicts.changed_keys(context, conditions).await;
         let guess = || {
+            let check = conditions.iter().find(|one| !is_of_read(one));
             let absent = conditions.iter().find(|one| one.is_of_absent_key());
-            absent.or(conditions.last())?.key().cloned()
+            check.or(absent).or(conditions.last())?.key().cloned()
         };
         changed
             .into_iter()
