@@ -286,10 +286,13 @@ fn a_loop_in_a_script_sends_no_command_to_another_node() {
     let script = "for n = 1, 500 do redis.call('zscore', KEYS[1], n) end return redis.call('zadd', KEYS[1], 0, 'first')";
     for address in cluster.addrs() {
         let mut client = open(address);
-        let members = (0..20_000).map(|n| format!(" {n} {n}")).collect::<String>();
+        let members: Vec<String> = (0..20_000).map(|n| format!("{n} {n}")).collect();
         send(
             &mut client,
-            &[words("DEL board"), words(&format!("ZADD board{members}"))],
+            &[
+                words("DEL board"),
+                words(&format!("ZADD board {}", members.join(" "))),
+            ],
         );
         let before = cluster.bytes_between_nodes();
         let reply = client
