@@ -85,7 +85,7 @@ const PIPELINED: Load = Load {
 };
 /// How often each client sends.
 const REPEATS: usize = 5;
-/// Rounds per request that are put down to upkeep, such as transfers of leadership.
+/// Rounds per request that are put down to upkeep, such as forgetting votes.
 const UPKEEP: f64 = 0.1;
 /// Longer than the delay of entries that no client waits for.
 const SETTLES: Duration = Duration::from_millis(100);

@@ -119,6 +119,10 @@ impl World<'_> {
             // Then links have several connections. All tasks still run in one thread.
             config.nodes.iter_mut().for_each(|node| node.threads = 12);
         }
+        if matches!(self.profile.scenario, Scenario::Rounds(_)) {
+            // While a shard changes its leader, commits aren't shared. That would count against whichever feature is being measured.
+            config.cluster.leaders = quorate::config::Leading::Spread;
+        }
         let config = Arc::new(config);
         for (number, host) in (1..).zip(&self.hosts) {
             let process = Process {
