@@ -51,11 +51,11 @@ impl ScriptProfile {
 
 #[derive(Debug, Default)]
 pub(crate) struct ScriptProfiles {
-    by_name: Mutex<BTreeMap<Vec<u8>, Known>>,
+    by_name: Mutex<BTreeMap<Vec<u8>, RecentRuns>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct RecentRuns {
     /// `None` if it has only run at other nodes.
     last: Option<ScriptProfile>,
     /// For how many runs it still counts as heavy, and as writing.
@@ -63,7 +63,7 @@ struct Known {
     writing: u32,
 }
 
-impl Known {
+impl RecentRuns {
     fn profile(&self) -> ScriptProfile {
         let here = self.last.map(|last| ScriptProfile {
             is_heavy: self.heavy > 0,
@@ -88,7 +88,7 @@ impl ScriptProfiles {
         let each = commands.iter().map(|command| match command {
             Command::Eval(eval) => by_name
                 .get(name(eval))
-                .map_or(ScriptProfile::UNKNOWN, Known::profile),
+                .map_or(ScriptProfile::UNKNOWN, RecentRuns::profile),
             command => ScriptProfile {
                 takes: COMMAND * u32::try_from(command.keys()).unwrap_or(u32::MAX),
                 writes: command.is_write(),
@@ -121,7 +121,7 @@ impl ScriptProfiles {
         self.change(commands, |known| known.writing = 0);
     }
 
-    fn change(&self, commands: &[Command], change: impl Fn(&mut Known)) {
+    fn change(&self, commands: &[Command], change: impl Fn(&mut RecentRuns)) {
         let mut by_name = self.by_name.lock();
         for command in commands {
             let Command::Eval(eval) = command else { continue };
@@ -130,7 +130,7 @@ impl ScriptProfiles {
                 if SCRIPT_PROFILES_MAX.is_reached(by_name.len()) {
                     by_name.clear();
                 }
-                by_name.insert(name.to_vec(), Known::default());
+                by_name.insert(name.to_vec(), RecentRuns::default());
             }
             by_name.get_mut(name).into_iter().for_each(&change);
         }
