@@ -219,6 +219,21 @@ fn copies_that_are_too_large_for_a_commit_are_refused_before_they_are_fetched() 
 }
 
 #[test]
+fn a_value_that_is_copied_many_times_is_fetched_once() {
+    const BYTES: u64 = 1 << 20;
+    let cluster = spread();
+    let mut clients: Vec<Client> = cluster.addrs().into_iter().map(open).collect();
+    call(&mut clients[0], &format!("SETRANGE large {} x", BYTES - 1));
+    let before = cluster.bytes_between_nodes();
+    for client in &mut clients {
+        let script = "local n = 0 for i = 1, 10 do n = n + redis.call('COPY', 'large', '{to}' .. i, 'REPLACE') end return n";
+        assert_eq!(eval(client, script), Reply::Int(10));
+    }
+    // Two of the nodes fetch the value, and two send their ten copies to the node that stores them.
+    assert_eq!((cluster.bytes_between_nodes() - before) / BYTES, 22);
+}
+
+#[test]
 fn a_transaction_keeps_its_moment_while_others_write() {
     let cluster = spread();
     let mut other = open(cluster.addrs()[0]);

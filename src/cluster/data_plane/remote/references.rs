@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::copies::Copies;
+use super::copies::{Copies, Origin};
 use crate::rpc::errors::{not_read, unexpected};
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::remote::{Content, Operand, RemoteReply, RemoteRequest};
@@ -15,7 +15,7 @@ use quorate_base::limits::{REPLIES_BYTES_MAX, WORK_BYTES_MAX};
 use quorate_base::{Error, GroupId, NodeId, Reply, Result};
 use quorate_machine::overlay::Aftermath;
 use quorate_machine::values::{Remote, Value};
-use quorate_machine::{Command, KeyContent, Seen};
+use quorate_machine::{Command, Condition, KeyContent, Seen};
 
 /// Time for a node to hear that a value isn't needed any more.
 const UNPIN: Duration = Duration::from_secs(1);
@@ -42,6 +42,8 @@ struct Guard {
     router: Router,
     node: NodeId,
     id: u64,
+    /// `None` for a value that a run has written.
+    origin: Option<Origin>,
 }
 
 impl Drop for Guard {
@@ -70,13 +72,33 @@ pub(crate) fn operand(value: Value) -> Operand {
     }
 }
 
-fn referring(router: &Router, node: NodeId, content: Content) -> KeyContent {
+/// `read` has the shard and the condition of a value that was read there.
+fn referring(
+    router: &Router,
+    node: NodeId,
+    content: Content,
+    read: Option<(GroupId, &Condition)>,
+) -> KeyContent {
     let (operand, expires) = content?;
     let value = match operand {
         Operand::Whole(value) => value,
         Operand::Pinned(id, outline) => {
             let router = router.clone();
-            let guard = Arc::new(Guard { router, node, id });
+            let origin = match read {
+                Some((shard, Condition::Key { key, version })) => Some(Origin {
+                    shard,
+                    key: key.clone(),
+                    version: *version,
+                    next_expiry: outline.next_expiry,
+                }),
+                _ => None,
+            };
+            let guard = Arc::new(Guard {
+                router,
+                node,
+                id,
+                origin,
+            });
             Value::Remote(Arc::new(Remote {
                 node,
                 id,
@@ -112,8 +134,10 @@ pub(crate) async fn pin(
                 values,
                 touched,
             } => {
-                let held = values.into_iter().map(|one| referring(router, node, one));
-                let held = held.collect();
+                let held = values.into_iter().zip(&touched.conditions);
+                let held = held
+                    .map(|(one, condition)| referring(router, node, one, Some((shard, condition))))
+                    .collect();
                 Ok(Seen::Values { held, touched })
             }
             _ => Err(Error::Invalid(TOO_LARGE.into())),
@@ -123,8 +147,40 @@ pub(crate) async fn pin(
     }
 }
 
+/// To be called before a run asks for the copy of a value, once it has the memory for that.
+pub(crate) fn share_copy(copies: &Copies, remote: &Remote) {
+    if let Some(Guard {
+        origin: Some(origin), ..
+    }) = remote.guard.downcast_ref()
+    {
+        copies.share(remote.id, origin);
+    }
+}
+
+/// Answers the request of a run that has these `copies`.
+pub(crate) async fn ask(
+    router: &Router,
+    copies: &Copies,
+    (node, question): (NodeId, RemoteRequest),
+    deadline: Instant,
+) -> Answer {
+    let RemoteRequest::Copy(id) = question else {
+        return send(router, node, question, deadline).await;
+    };
+    let fetch = async {
+        match send(router, node, question, deadline).await {
+            Answer::Copied(value) => Ok(value),
+            other => Err(other),
+        }
+    };
+    match timeout_at(deadline, copies.get(id, fetch)).await {
+        Ok(copied) => copied.map_or_else(|other| other, Answer::Copied),
+        Err(_) => Answer::Lost,
+    }
+}
+
 /// Sends a request once. Only this node has its values, so no other one could answer.
-pub(crate) async fn ask(router: &Router, node: NodeId, question: RemoteRequest, deadline: Instant) -> Answer {
+async fn send(router: &Router, node: NodeId, question: RemoteRequest, deadline: Instant) -> Answer {
     if question.weight() > REPLIES_BYTES_MAX {
         return Answer::TooLarge;
     }
@@ -143,7 +199,7 @@ pub(crate) async fn ask(router: &Router, node: NodeId, question: RemoteRequest, 
             aftermath,
             written,
         } => {
-            let refer = |(key, content)| (key, referring(router, node, content));
+            let refer = |(key, content)| (key, referring(router, node, content, None));
             Answer::Ran(reply, aftermath, written.into_iter().map(refer).collect())
         }
         RemoteReply::Copied(value) => Answer::Copied(value),
@@ -203,10 +259,11 @@ pub(crate) async fn complete(
         else {
             continue;
         };
-        let Some(&Remote { node, id, .. }) = value.view().remote() else {
+        let Some(remote @ &Remote { node, id, .. }) = value.view().remote() else {
             continue;
         };
-        *value = match Box::pin(ask(router, node, RemoteRequest::Copy(id), deadline)).await {
+        share_copy(copies, remote);
+        *value = match Box::pin(ask(router, copies, (node, RemoteRequest::Copy(id)), deadline)).await {
             Answer::Copied(whole) => whole,
             _ => {
                 return Err(Error::Unavailable(format!(

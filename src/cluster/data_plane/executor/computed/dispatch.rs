@@ -34,8 +34,8 @@ pub(super) type Ask<'a> = &'a dyn Fn(NodeId, RemoteRequest) -> Result<Answer, Le
 
 pub(super) struct Dispatch<'a> {
     pub ask: Ask<'a>,
-    /// Whether the node has memory for a copy of so many bytes. It may wait for that.
-    pub has_room: &'a dyn Fn(usize) -> bool,
+    /// Takes memory for a copy of this value, and may wait for that. Returns false if there is none.
+    pub make_room: &'a dyn Fn(&Remote) -> bool,
     /// For each key, what this run has spent on commands that went to another node, in bytes.
     pub spent: &'a RefCell<BTreeMap<Bytes, usize>>,
 }
@@ -116,17 +116,16 @@ impl Dispatch<'_> {
 
     /// Gets the whole value of a key, if it is remote.
     pub(super) fn copy(&self, key: &Bytes, view: &mut Overlay<'_>) -> Result<(), Left> {
-        let Some((node, id, weight)) = remote_at(view, key).map(|it| (it.node, it.id, it.outline.weight))
-        else {
+        let Some(remote) = remote_at(view, key) else {
             return Ok(());
         };
-        if !fits(view, weight) {
+        if !fits(view, remote.outline.weight) {
             return Err(Left::Memory(None));
         }
-        if !(self.has_room)(weight) {
+        if !(self.make_room)(remote) {
             return Err(Left::Unread);
         }
-        match (self.ask)(node, RemoteRequest::Copy(id))? {
+        match (self.ask)(remote.node, RemoteRequest::Copy(remote.id))? {
             Answer::Copied(value) => {
                 view.resolve(key, value);
                 Ok(())

@@ -233,11 +233,11 @@ impl Values {
                 read: Arc::default(),
                 ..self.clone()
             });
-            let Some((node, request)) = rehearsals.take_question() else {
+            let Some(question) = rehearsals.take_question() else {
                 return;
             };
-            let answer = references::ask(&around.router, node, request.clone(), deadline).await;
-            rehearsals.add((node, request), answer);
+            let answer = references::ask(&around.router, &self.copies, question.clone(), deadline).await;
+            rehearsals.add(question, answer);
         }
     }
 
@@ -259,7 +259,7 @@ impl Values {
             Some(answer) if self.has_thread || !is_copy => Ok(answer),
             None if !self.failed.get() && self.may_wait() => {
                 let asking =
-                    references::ask(&self.around.router, question.0, question.1, self.read_deadline());
+                    references::ask(&self.around.router, &self.copies, question, self.read_deadline());
                 let answer = self.runtime.block_on(asking);
                 self.failed.set(matches!(answer, Answer::Lost));
                 Ok(answer)
@@ -271,12 +271,17 @@ impl Values {
     fn dispatch<T>(&self, work: impl FnOnce(Dispatch<'_>) -> T) -> T {
         work(Dispatch {
             ask: &|node, request| self.ask((node, request)),
-            has_room: &|bytes| {
+            make_room: &|remote| {
+                let bytes = remote.outline.weight;
                 let waited = || {
                     self.runtime
                         .block_on(self.copies.add(bytes, self.read_deadline()))
                 };
-                self.copies.try_add(bytes) || self.may_wait() && waited()
+                let has_room = self.copies.try_add(bytes) || self.may_wait() && waited();
+                if has_room {
+                    references::share_copy(&self.copies, remote);
+                }
+                has_room
             },
             spent: &self.spent,
         })
