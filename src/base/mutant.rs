@@ -385,6 +385,8 @@ with_faults_of_transactions! {
     ComparersQueueAgain "comparers-queue-again" "P28" Nodes;
     /// Losses in a row are counted only for a connection, so a client that reconnects for each try has none.
     NewConnectionsForgotten "new-connections-forgotten" "P28" Nodes;
+    /// The retry of an `EXEC IFEQ` queues again if it comes on a new connection.
+    TurnsEndWithConnections "turns-end-with-connections" "P28" Nodes;
     /// A link that is cut or slow never takes a detour.
     NoDetours "no-detours" "P21" Nodes;
     /// A sick node keeps its leaderships.

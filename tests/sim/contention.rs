@@ -34,8 +34,8 @@ pub enum UpdateMethod {
     CompareAndSet,
     /// Watches a key of its own, and changes the accounts without reading them.
     WatchOther,
-    /// Reads the accounts, and has its `EXEC` compare them.
-    IfEqual,
+    /// Reads the accounts, and has its `EXEC` compare them. `true`: on a new connection for each try.
+    IfEqual(bool),
     /// Watches or reads 70 keys that never change, and then the accounts. `true`: after `BEGIN`.
     OnManyKeys(bool),
     /// Takes a new connection for each try. It only watches the accounts, or else changes them after `BEGIN`.
@@ -82,11 +82,13 @@ pub const MIXTURES: &[&[UpdateMethod]] = &[
     &[Begin],
     &[Begin, Watch, Script, Plain],
     &[Begin, Touch],
-    &[IfEqual],
-    &[IfEqual, Plain, Script],
+    &[IfEqual(false)],
+    &[IfEqual(false), Plain, Script],
     &[OnManyKeys(false), OnManyKeys(true), Plain],
     &[Reconnecting { begins: false }, Plain],
     &[Reconnecting { begins: true }, Touch],
+    &[IfEqual(true)],
+    &[IfEqual(true), Plain, Watch],
 ];
 const CLIENTS: usize = 32;
 /// A measurement ends when the median client has so many commits, or after the longest time. With few keys, it outlasts the losses by
@@ -161,7 +163,7 @@ impl Link {
             format!("DECR {from}; INCR {to}"),
             format!("lock:{}", from.min(to)),
         );
-        if let Reconnecting { .. } = way {
+        if let Reconnecting { .. } | IfEqual(true) = way {
             *self = Link::Plain(Client::new(client_address(owner % 3)));
         }
         let unchanging = || {
@@ -171,7 +173,7 @@ impl Link {
                 .join(" ")
         };
         let last = match way {
-            IfEqual => {
+            IfEqual(_) => {
                 let seen = self.balances(&format!("{from} {to}")).await;
                 format!(
                     "MULTI; {transfer}; EXEC IFEQ {from} {} IFEQ {to} {}",
@@ -236,7 +238,7 @@ impl Link {
         let is_done = self.run(&last).await != "(nil)";
         let may_lose = matches!(
             way,
-            Watch | SlowWatch | CompareAndSet | IfEqual | OnManyKeys(_) | Reconnecting { .. }
+            Watch | SlowWatch | CompareAndSet | IfEqual(_) | OnManyKeys(_) | Reconnecting { .. }
         );
         assert!(is_done || may_lose, "a conflict is invented: {last}");
         is_done
@@ -268,7 +270,7 @@ async fn measure(links: &mut [Link], ways: &[UpdateMethod], keys: usize) -> Meas
         let pushes = (0..keys).map(|key| format!("RPUSH list:{} x", name(key)));
         links[0].run(&pushes.collect::<Vec<_>>().join("; ")).await;
     }
-    if ways.contains(&IfEqual) {
+    if ways.iter().any(|way| matches!(way, IfEqual(_))) {
         let zeros: Vec<String> = (0..keys).map(|key| format!("{} 0", name(key))).collect();
         links[0].run(&format!("MSET {}", zeros.join(" "))).await;
     }

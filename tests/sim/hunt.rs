@@ -235,6 +235,7 @@ hunts! {
         turns_never_widen: 16, "a client starves";
         comparers_queue_again: 18, "a client starves";
         new_connections_forgotten: 20, "a client starves";
+        turns_end_with_connections: 23, "a client starves";
     }
     OF_SHRINKING {
         joint_configuration_skipped: 0, STALE;

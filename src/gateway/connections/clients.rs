@@ -40,7 +40,7 @@ pub(crate) struct Client {
     proxy: OnceLock<String>,
     /// Whether protected mode applies to it.
     pub is_exposed: AtomicBool,
-    pub(super) since: Instant,
+    pub since: Instant,
     pub buffers: Buffers,
     pub totals: Totals,
     pub(super) seen: Mutex<ClientInfo>,

@@ -44,7 +44,7 @@ impl Session {
             .collect();
         let mut turn = self
             .transaction
-            .take_turn(&self.context, &self.node, &compared)
+            .take_turn(&self.context, &self.node, &compared, self.client.since)
             .await;
         let number = self.transaction.take_number();
         let Some((mut multi, mut conditions, refused)) = self.transaction.end() else {
@@ -84,7 +84,10 @@ impl Session {
         self.transaction.note_exec(has_read && reply == Reply::NilArray);
         match (turn, &reply) {
             (Some(turn), Reply::Array(_)) => self.node.key_turns().end_committed(turn),
-            (Some(turn), Reply::NilArray) => self.transaction.watching().keep_for_retry(turn),
+            (Some(turn), Reply::NilArray) => self
+                .transaction
+                .watching()
+                .keep_for_retry(self.node.key_turns(), turn),
             _ => {}
         }
         for entry in audited {

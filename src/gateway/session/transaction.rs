@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::begun::Begun;
 use super::multi::Multi;
@@ -127,18 +128,23 @@ impl Transaction {
         self.multi = None;
     }
 
-    /// The turn for the `EXEC` of an open transaction: on the watched keys, or else on those that it `compares`.
+    /// The turn for the `EXEC` of an open transaction: on the watched keys, or else on those that it `compares`. The connection was `opened` then.
     pub(super) async fn take_turn(
         &mut self,
         context: &Context,
         node: &Node,
         compares: &[Bytes],
+        opened: Instant,
     ) -> Option<Turn> {
         self.multi.as_ref()?;
         if compares.is_empty() || self.has_watched() {
             return self.watching.end(node.key_turns(), context).await;
         }
-        Box::pin(self.watching.wait_to_compare(node.key_turns(), context, compares)).await
+        Box::pin(
+            self.watching
+                .wait_to_compare(node.key_turns(), context, compares, opened),
+        )
+        .await
     }
 
     pub(super) fn note_exec(&mut self, has_lost: bool) {

@@ -17,6 +17,7 @@
 //! between, but a retry asks for the keys of the lost try at once (`losers.rs`).
 //!
 //! Nothing tells that a `GET` begins a loop on `EXEC IFEQ`. So that `EXEC` waits for the turn, and if it fails, the retry has the same one.
+//! A connection's first such `EXEC` may be its last, so it offers the turn to connections that are opened later (`losers.rs`).
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -47,7 +48,8 @@ struct State {
     current: Option<Try>,
     /// The last try, if it has ended without an `EXEC`, or with one that has compared values.
     abandoned: Option<Try>,
-    retries_at_once: bool,
+    /// `None` before its first retry.
+    retries_at_once: Option<bool>,
     /// Whether its last try has taken less than the limit.
     is_quick: bool,
     unused: u8,
@@ -77,7 +79,8 @@ struct Try {
 }
 
 /// A turn that a timer may take away.
-struct TimedTurn(Arc<Mutex<Option<Turn>>>);
+#[derive(Clone)]
+pub(super) struct TimedTurn(Arc<Mutex<Option<Turn>>>);
 
 impl TimedTurn {
     fn new(turn: Turn, time: Duration, has_run_out: impl FnOnce() + Send + 'static) -> TimedTurn {
@@ -92,7 +95,7 @@ impl TimedTurn {
         TimedTurn(held)
     }
 
-    fn take(self) -> Option<Turn> {
+    pub(super) fn take(self) -> Option<Turn> {
         self.0.lock().take()
     }
 }
@@ -105,8 +108,14 @@ impl State {
     /// The turn of the abandoned try, if that has kept it for a retry on these keys.
     fn resume(&mut self, keys: &Hashes) -> Option<Turn> {
         let abandoned = self.abandoned.take()?;
-        self.retries_at_once = abandoned.keys == *keys && abandoned.at.elapsed() <= abandoned.window;
-        abandoned.held?.take().filter(|_| self.retries_at_once)
+        let is_at_once = abandoned.keys == *keys && abandoned.at.elapsed() <= abandoned.window;
+        self.retries_at_once = Some(is_at_once);
+        abandoned.held?.take().filter(|_| is_at_once)
+    }
+
+    /// Ends the turn of the abandoned try, even if it was offered to others.
+    fn forget_abandoned(&mut self) {
+        drop(self.abandoned.take().and_then(|ended| ended.held?.take()));
     }
 
     /// Takes the turn from the current try, unless it has run out.
@@ -129,6 +138,17 @@ impl State {
     }
 }
 
+/// What to call when a turn on these keys has run out.
+fn note_overrun(turns: &KeyTurns, keys: &Hashes) -> impl FnOnce() + use<> {
+    let keys = keys
+        .iter()
+        .take(KEYS_MAX)
+        .map(|&(_, key)| of_overruns(key))
+        .collect();
+    let disputes = Arc::clone(&turns.disputes);
+    move || drop(disputes.note_loss(keys))
+}
+
 fn are_taken(turns: &KeyTurns) -> bool {
     turns.are_needed() && !turns.limit().is_zero()
 }
@@ -139,16 +159,25 @@ impl Watching {
         if !are_taken(turns) {
             return None;
         }
-        self.ask(turns, context, turns.disputed(keys.iter())).await
+        self.ask(turns, context, turns.disputed(keys.iter()), None).await
     }
 
-    async fn ask(&mut self, turns: &KeyTurns, context: &Context, keys: Hashes) -> Option<Turn> {
+    /// With the time at which the connection was `opened`, it may get the turn of an earlier one.
+    async fn ask(
+        &mut self,
+        turns: &KeyTurns,
+        context: &Context,
+        keys: Hashes,
+        opened: Option<Instant>,
+    ) -> Option<Turn> {
         let &(_, first) = keys.first()?;
         let state = self.0.get_or_insert_default();
         if state.current.is_some() {
             return None;
         }
-        let mut turn = state.resume(&keys);
+        let mut turn = state
+            .resume(&keys)
+            .or_else(|| turns.losers.take_turn(&keys, opened?));
         let has_earlier_turn = turn.is_some();
         let asks = !has_earlier_turn
             && !state.is_paused()
@@ -209,7 +238,7 @@ impl Watching {
                     .filter(|key| turns.is_disputed(key)),
             );
         }
-        let turn = self.ask(turns, context, keys).await;
+        let turn = self.ask(turns, context, keys, None).await;
         if let Some(current) = self.0.as_mut().and_then(|state| state.current.as_mut()) {
             (current.first, current.asks) = (first, asks + 1);
         }
@@ -224,24 +253,26 @@ impl Watching {
     /// To be called when a `WATCH` has read its versions. Keeps its turn until the try ends, or for the limit.
     pub fn keep(&mut self, turns: &KeyTurns, turn: Option<Turn>) {
         if let Some((current, turn)) = self.0.as_mut().and_then(|state| state.current.as_mut()).zip(turn) {
-            let keys = current.keys.iter().take(KEYS_MAX);
-            let (keys, disputes) = (
-                keys.map(|&(_, key)| of_overruns(key)).collect(),
-                Arc::clone(&turns.disputes),
-            );
-            let has_run_out = move || drop(disputes.note_loss(keys));
-            current.held = Some(TimedTurn::new(turn, current.limit, has_run_out));
+            current.held = Some(TimedTurn::new(
+                turn,
+                current.limit,
+                note_overrun(turns, &current.keys),
+            ));
         }
     }
 
-    /// In place of [`Watching::end`], for an `EXEC` that compares these keys and has watched none.
+    /// In place of [`Watching::end`], for an `EXEC` that compares these keys and has watched none. Its connection was `opened` then.
     pub async fn wait_to_compare(
         &mut self,
         turns: &KeyTurns,
         context: &Context,
         keys: &[Bytes],
+        opened: Instant,
     ) -> Option<Turn> {
-        let turn = self.wait(turns, context, keys).await;
+        are_taken(turns).then_some(())?;
+        let turn = self
+            .ask(turns, context, turns.disputed(keys.iter()), Some(opened))
+            .await;
         let state = self.0.as_mut()?;
         state.abandoned = state.current.take();
         let ended = state.abandoned.as_mut()?;
@@ -252,26 +283,28 @@ impl Watching {
         turn
     }
 
-    /// Keeps the turn of the abandoned try for a retry, if the connection's last one has come at once.
-    pub fn keep_for_retry(&mut self, turn: Turn) {
+    /// Keeps the turn of an `EXEC` whose comparison has failed for its retry.
+    pub fn keep_for_retry(&mut self, turns: &KeyTurns, turn: Turn) {
         let Some(state) = &mut self.0 else { return };
         let Some(ended) = &mut state.abandoned else { return };
-        let is_compared = ended.window == ended.limit;
-        let mutant = if is_compared {
-            Mutant::ComparersQueueAgain
-        } else {
-            Mutant::RetriesQueueAgain
-        };
-        if state.retries_at_once && !ended.has_earlier_turn && !mutant::is(mutant) {
-            ended.held = Some(TimedTurn::new(turn, ended.window, || ()));
-        }
         ended.at = Instant::now();
+        if state.retries_at_once == Some(false)
+            || ended.has_earlier_turn
+            || mutant::is(Mutant::ComparersQueueAgain)
+        {
+            return;
+        }
+        let held = TimedTurn::new(turn, ended.window, note_overrun(turns, &ended.keys));
+        if state.retries_at_once.is_none() {
+            turns.losers.offer_turn(&ended.keys, held.clone());
+        }
+        ended.held = Some(held);
     }
 
     /// To be called before an `EXEC`. Returns the turn, unless it has run out. It has no limit at this node from then on.
     pub async fn end(&mut self, turns: &KeyTurns, context: &Context) -> Option<Turn> {
         let state = self.0.as_mut()?;
-        state.abandoned = None;
+        state.forget_abandoned();
         let (ended, turn) = state.end_try()?;
         if ended.has_waited_in_vain && !mutant::is(Mutant::WaitersSpoilTurns) {
             Box::pin(turns.let_holder_commit(context)).await;
@@ -288,18 +321,25 @@ impl Watching {
             let state = self.0.get_or_insert_default();
             (state.losses, state.unused) = (state.losses.saturating_add(1), 0);
         } else if let Some(state) = &mut self.0 {
-            (state.losses, state.since, state.abandoned) = (0, None, None);
+            (state.losses, state.since) = (0, None);
+            state.forget_abandoned();
         }
     }
 
     /// To be called when the keys are no longer watched, without an `EXEC`.
     pub fn abandon(&mut self) {
         let Some(state) = &mut self.0 else { return };
-        let Some((ended, Some(turn))) = state.end_try() else {
+        let Some((mut ended, Some(turn))) = state.end_try() else {
             return;
         };
+        ended.at = Instant::now();
+        if state.retries_at_once == Some(true)
+            && !ended.has_earlier_turn
+            && !mutant::is(Mutant::RetriesQueueAgain)
+        {
+            ended.held = Some(TimedTurn::new(turn, ended.window, || ()));
+        }
         (state.unused, state.abandoned) = (state.unused + 1, Some(ended));
-        self.keep_for_retry(turn);
     }
 
     /// For [`Execution::losses`](quorate_txn::Execution::losses).
@@ -323,7 +363,7 @@ impl Watching {
     /// Ends the turn, while the keys stay watched.
     pub fn give_way(&mut self) {
         if let Some(state) = &mut self.0 {
-            state.abandoned = None;
+            state.forget_abandoned();
             drop(state.take_turn());
         }
     }
