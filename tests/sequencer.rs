@@ -2,10 +2,10 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `NAME: REQUEST` | a request arrives: commands, `joined COMMANDS`, `prepare N COMMANDS`, `commit N`, `watched KEY COMMANDS` or `in MS COMMANDS` |
+//! | `NAME: REQUEST` | a request arrives: commands, `joined COMMANDS`, `prepare N COMMANDS`, `commit N`, `watched KEY COMMANDS`, `whole COMMANDS` or `in MS COMMANDS` |
 //! | `> a b \| c=Read` | the queue is examined: `a` and `b` make the next entry, which is applied, and `c` waits for a read |
 //! | `blocked KEY N` | so many clients wait for this list |
-//! | `reserve KEY MS` | a transaction reserves the key |
+//! | `reserve MS` | a script that has read all keys reserves the shard |
 //! | `turn N KEY…`, `leave N` | a transaction asks for a turn; it ends |
 //! | `granted N…` | the turns that were granted since the last such line |
 //! | `slow`, `applied` | entries stay in flight from now on; they are applied |
@@ -68,7 +68,7 @@ fn ms(word: &str) -> Duration {
 
 fn holder(word: &str) -> Holder {
     let (node, boot, number) = (1, 0, number(word));
-    Holder::Waiter { node, boot, number }
+    Holder { node, boot, number }
 }
 
 fn each(words: &[&str], terms: Terms) -> Request {
@@ -98,6 +98,7 @@ impl Leader {
             ["watched", key, ref text @ ..] => {
                 run_if(&text.join(" "), &[at_version(key, self.talk.version(key))])
             }
+            ["whole", ref text @ ..] => run_if(&text.join(" "), &[Condition::Whole { version: 0 }]),
             ["in", time, ref text @ ..] => {
                 run_if(&text.join(" "), &[Condition::At(self.talk.now + number(time))])
             }
@@ -171,10 +172,7 @@ impl Leader {
                 let interest = self.talk.machine.interest().expect("a shard");
                 interest.want(&key(list), vec![(Need::List, count.parse().expect("a number"))]);
             }
-            ["reserve", name, time] => {
-                self.turns
-                    .reserve(Some(&[key_hash(name.as_bytes())]), self.now + ms(time));
-            }
+            ["reserve", time] => self.turns.reserve(self.now + ms(time)),
             ["turn", name, ref keys @ ..] => self.ask_for_turn(name, keys),
             ["leave", name] => self.turns.leave(|left| left == holder(name)),
             ["granted", ref names @ ..] => {
@@ -332,17 +330,16 @@ fn timed_commits_wait_for_their_times_and_hold_up_nobody() {
 }
 
 #[test]
-fn reserved_keys_are_written_after_the_transaction_in_the_order_of_arrival() {
+fn a_reserved_shard_is_written_after_the_transaction_in_the_order_of_arrival() {
     converse(
         "
-        reserve k 50
+        reserve 50
         a: INCR k
-        other: INCR l
         prepare: prepare 1 SET m 1; GET k
-        > other prepare | a=Turn
+        > prepare | a=Turn
         after 3
-        b: INCR k
-        transaction: watched k SET k 9
+        b: watched l INCR l
+        transaction: whole SET k 9
         c: INCR k
         > transaction a b c
         waited a Turn 3
@@ -354,7 +351,7 @@ fn reserved_keys_are_written_after_the_transaction_in_the_order_of_arrival() {
 fn a_reservation_ends_if_its_transaction_never_comes() {
     converse(
         "
-        reserve k 50
+        reserve 50
         a: INCR k
         > | a=Turn
         wakes in 50
@@ -445,7 +442,12 @@ fn a_turn_that_has_waited_elsewhere_keeps_its_place_but_starves_no_write() {
         granted 1 3
         wakes in 999
         after 999
+        > | a=Turn
+        wakes in 301
+        leave 3
+        granted
         > a
+        granted 2
     ",
     );
 }
@@ -461,21 +463,6 @@ fn a_called_client_passes_a_turn_that_would_yield_to_it() {
         granted 1
         called: BLPOP q 0
         > called
-    ",
-    );
-}
-
-#[test]
-fn a_commit_ends_all_reservations_of_its_keys() {
-    converse(
-        "
-        reserve k 50
-        reserve l 50
-        reserve k 50
-        a: INCR k
-        b: INCR l
-        transaction: watched k SET k 9
-        > transaction a | b=Turn
     ",
     );
 }
@@ -587,7 +574,7 @@ fn writes_get_memory_in_the_order_of_their_arrival_and_others_pass() {
 fn each_wait_of_a_request_is_told_by_itself() {
     converse(
         "
-        reserve k 7
+        reserve 7
         a: SET k 1
         > | a=Turn
         after 7

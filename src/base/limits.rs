@@ -142,7 +142,7 @@ pub const MEMORY_RESERVE_BYTES_MIN: u64 = 128 << 20;
 pub const MEMORY_RESERVE_BYTES_MAX: u64 = 512 << 20;
 /// How long writes wait at most for a transaction that has lost against them again and again.
 pub const RESERVED_MS_MAX: u64 = 5_000;
-/// How long a transaction waits for its turn on disputed keys, and a write for the turns ahead of it.
+/// How long a transaction waits for its turn on disputed keys, and how long further turns may begin ahead of a write.
 pub const TURN_WAIT_MS: u64 = 1_000;
 /// How long before its time a gateway sends a commit that needs a log entry with that time.
 pub const TIMED_EARLY_MS: u64 = 500;

@@ -109,22 +109,18 @@ impl Group {
         });
     }
 
-    /// Holds back plain writes of the keys with these hashes, or of all for `None`. Returns when all writes that were proposed before are
-    /// applied. The reservation ends with the next transaction that depends on these keys, or `lasts` and a few log entries' time later.
+    /// Holds back all writes, and returns when those that were proposed before are applied. The reservation ends with the next transaction
+    /// that has read all keys, or `lasts` and a few log entries' time later.
     ///
     /// # Errors
     /// [`GroupError`]. The reservation has ended then.
-    pub async fn reserve(&self, keys: Option<&[u64]>, lasts: Duration) -> Result<(), GroupError> {
+    pub async fn reserve(&self, lasts: Duration) -> Result<(), GroupError> {
         let shared = &self.inner.shared;
         let began = shared.steady();
-        let holder = shared.turns.with(|turns| turns.reserve(keys, began + LONGEST));
+        shared.turns.with(|turns| turns.reserve(began + LONGEST));
         let until = Mutex::new(began);
         // Also if the caller gives up meanwhile.
-        let _end = AtEnd(|| {
-            shared
-                .turns
-                .change(|turns, _| turns.end_at(holder, *until.lock()));
-        });
+        let _end = AtEnd(|| shared.turns.change(|turns, _| turns.reserve(*until.lock())));
         // An entry behind all that were proposed before.
         self.propose(Request::anonymous(Body::Sweep)).await?;
         // The transaction's read and its commit may each have to wait for another entry, which takes long on slow disks.

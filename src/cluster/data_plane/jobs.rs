@@ -46,8 +46,8 @@ pub(crate) struct Scheduled {
     /// If its next run is to see the keys as they will be so much later, and to be committed at that time. Otherwise keys that keep
     /// expiring would fail each commit.
     pub lead: Option<Duration>,
-    /// If plain writes are to be held back during its next run: what its last batch has read, and how long that took.
-    pub reservation: Option<(Vec<Condition>, Duration)>,
+    /// If others' writes are to be held back during its next run: what its last batch has read, and the time that the next one needs.
+    pub lost_on: Option<(Vec<Condition>, Duration)>,
     /// The gateway of its client.
     pub gateway: NodeId,
     /// Its client, if that tracks keys.

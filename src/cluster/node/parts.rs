@@ -16,7 +16,6 @@ use crate::control_plane::placement::handover::Leaving;
 use crate::data_plane::executor::Executor;
 use crate::data_plane::executor::batches::attempt::Attempts;
 use crate::data_plane::executor::batches::forward::Forwarder;
-use crate::data_plane::executor::batches::reserving::Reservations;
 use crate::data_plane::executor::batches::schedule::Batches;
 use crate::data_plane::executor::batches::timing::Timing;
 use crate::data_plane::executor::computed::fetcher::Fetcher;
@@ -275,10 +274,6 @@ pub(crate) struct Batching {
 
 fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<Attempts> {
     let Wiring { router, state, .. } = *wiring;
-    let reservations = Arc::new(Reservations {
-        router: router.clone(),
-        planner: Arc::clone(&basics.planner),
-    });
     let timing = Arc::new(Timing {
         time: Arc::clone(&basics.time),
     });
@@ -294,7 +289,6 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
         runner: Arc::clone(&computing.runner),
         conflicts: Arc::clone(&basics.conflicts),
         key_turns: Arc::clone(&basics.key_turns),
-        reservations,
         timing,
     })
 }

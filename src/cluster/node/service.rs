@@ -23,7 +23,6 @@ use crate::rpc::visits::Visited;
 use quorate_base::slot::SLOTS;
 use quorate_base::{AttemptId, GroupId, Millis, NodeId, TxnId};
 use quorate_host::{Urgency, background};
-use quorate_machine::key_table::key_hash;
 use quorate_machine::map::ClusterMap;
 use quorate_machine::{ClusterState, Machine, Member, Rules, Seen, Shard};
 use quorate_raft::{Group, GroupError, newest_wire_version};
@@ -245,9 +244,9 @@ impl NodeState {
             PeerRequest::Reserve { ms, .. } if matches!(group.id(), GroupId::Coordinator(_)) => self
                 .drivers
                 .ask(&group, |answer| DriverCall::Reserve { ms, answer }),
-            PeerRequest::Reserve { keys, ms } => Box::pin(async move {
-                let keys: Option<Vec<u64>> = keys.map(|keys| keys.iter().map(|key| key_hash(key)).collect());
-                let reserved = group.reserve(keys.as_deref(), Duration::from_millis(ms)).await;
+            PeerRequest::Reserve { keys: Some(_), .. } => done(PeerReply::Reserved),
+            PeerRequest::Reserve { ms, .. } => Box::pin(async move {
+                let reserved = group.reserve(Duration::from_millis(ms)).await;
                 reply_of(reserved.map(|()| PeerReply::Reserved))
             }),
             // The router answers proposals and reads, and `answer` what is for the node.

@@ -92,9 +92,10 @@ pub enum PeerRequest {
         least: usize,
         timeout_ms: u64,
     },
-    /// Shard: hold back plain writes of these keys, or of all for `None`. See [`Group::reserve`](quorate_raft::Group::reserve).
+    /// Shard: hold back all writes. See [`Group::reserve`](quorate_raft::Group::reserve).
     /// Coordinator: hold back all transactions. See [`Coordinator::reserve`](quorate_txn::Coordinator::reserve).
     Reserve {
+        /// Only nodes of 0.4.0 name keys. They take turns on them too, so such a request is ignored.
         keys: Option<Vec<Bytes>>,
         ms: u64,
     },

@@ -25,7 +25,7 @@ pub struct WaiterId {
 
 impl From<WaiterId> for Holder {
     fn from(WaiterId { node, boot, number }: WaiterId) -> Holder {
-        Holder::Waiter { node, boot, number }
+        Holder { node, boot, number }
     }
 }
 

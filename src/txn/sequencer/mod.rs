@@ -9,7 +9,7 @@
 //! | [`Hold`] | who waits | for what | at most | details |
 //! |---|---|---|---|---|
 //! | `Time` | a commit with `Condition::At`, or an awaited `SharedTime` | the time as of which it runs | [`TIMED_WAIT_MS`] | below |
-//! | `Turn` | a plain write | transactions that take turns on its keys | a second, or what a reservation has asked for | `turns.rs` |
+//! | `Turn` | a plain write | transactions that take turns on its keys | a second, and then one turn | `turns.rs` |
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
 //! | `BlockedClient` | a plain write | the clients whose elements it would take | 200 looks | `precedence.rs` |
 //! | `Memory` | a write that needs some | evictions | as long as they make progress | `cluster/data_plane/memory/admission.rs` |

@@ -8,8 +8,7 @@
 //! are held. A commit with conditions may be the holder's own, and a prepare may have locks on another shard for which the holder waits.
 //! So the gateways of those take turns themselves (`cluster/data_plane/executor/turns.rs`).
 //!
-//! A *reservation* is a turn that doesn't queue. It is for a batch that has lost against plain writes, which may need many shards and asks
-//! them all at once. It ends with the next commit that depends on its keys.
+//! A script that has read all keys and lost makes a *reservation* instead. That holds all writes, until the next commit which has read all keys.
 //!
 //! Keys are known by their hashes. No result depends on turns, since the conditions of a commit decide whether it is valid.
 
@@ -29,9 +28,10 @@ const NOTED_FOR: Duration = Duration::from_secs(3);
 
 /// Whose turn it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Holder {
-    Waiter { node: NodeId, boot: u32, number: u64 },
-    Reservation(u64),
+pub struct Holder {
+    pub node: NodeId,
+    pub boot: u32,
+    pub number: u64,
 }
 
 /// The hashes of keys. `None`: all keys.
@@ -44,16 +44,6 @@ struct Turn {
     since: Option<Duration>,
     until: Duration,
     has_waited: bool,
-}
-
-impl Turn {
-    /// Only for a reservation, whose keys are sorted.
-    fn reserves_any(&self, keys: &Keys) -> bool {
-        match (&self.keys, keys) {
-            (Some(reserved), Some(keys)) => keys.iter().any(|key| reserved.binary_search(key).is_ok()),
-            _ => true,
-        }
-    }
 }
 
 /// A write that has to be applied before later turns on its keys begin. Otherwise they would read too early.
@@ -105,7 +95,7 @@ pub struct Turns {
     /// The last log entry in flight that has writes whose keys were not noted.
     unnoted: Option<u64>,
     noted_until: Duration,
-    reservations: u64,
+    reserved_until: Option<Duration>,
     granted: Vec<(Holder, bool)>,
 }
 
@@ -155,33 +145,9 @@ impl Turns {
         true
     }
 
-    /// Begins a reservation of these keys, or of all for `None`.
-    pub fn reserve(&mut self, keys: Option<&[u64]>, until: Duration) -> Holder {
-        let mut keys: Keys = keys.map(Into::into);
-        // There may be very many, and they are searched for each request.
-        if let Some(keys) = &mut keys {
-            keys.sort_unstable();
-        }
-        self.reservations += 1;
-        let holder = Holder::Reservation(self.reservations);
-        let turn = Turn {
-            holder,
-            keys,
-            since: None,
-            until,
-            has_waited: false,
-        };
-        self.queue.insert(0, turn);
-        self.grant();
-        holder
-    }
-
-    /// Changes the time at which a turn ends at the latest.
-    pub fn end_at(&mut self, holder: Holder, until: Duration) {
-        if let Some(turn) = self.queue.iter_mut().find(|turn| turn.holder == holder) {
-            turn.until = until;
-            self.grant();
-        }
+    /// Begins a reservation, or changes the time at which it ends at the latest.
+    pub fn reserve(&mut self, until: Duration) {
+        self.reserved_until = Some(until);
     }
 
     /// Ends the turns of those that have left, granted or not.
@@ -225,32 +191,15 @@ impl Turns {
     pub(super) fn begin_examining(&mut self, next_entry: u64, now: Duration) {
         // Before that, so that no turn passes them.
         self.expire(now);
+        self.reserved_until.take_if(|until| *until <= now);
         self.writes
             .retain(|write| write.since.is_none() && write.entry < next_entry);
     }
 
     /// Whether a reservation ends with this request.
     pub(super) fn is_awaited(&self, request: &Request) -> bool {
-        !self.ended_by(request).is_empty()
-    }
-
-    fn reservations(&self) -> impl Iterator<Item = &Turn> {
-        self.queue
-            .iter()
-            .take_while(|turn| matches!(turn.holder, Holder::Reservation(_)))
-    }
-
-    /// The reservations of the keys that this request depends on.
-    fn ended_by(&self, request: &Request) -> Vec<Holder> {
-        let Some(terms) = self.reservations().next().and(request.terms()) else {
-            return Vec::new();
-        };
-        let keys: Keys = match scope_of(&[], &terms.conditions) {
-            Scope::Keys(keys) => Some(keys.iter().map(|key| key_hash(key)).collect()),
-            Scope::All => None,
-        };
-        let ends = |turn: &&Turn| keys.is_none() || turn.keys.is_some() && turn.reserves_any(&keys);
-        self.reservations().filter(ends).map(|turn| turn.holder).collect()
+        let has_read_all = |terms: &Terms| matches!(scope_of(&[], &terms.conditions), Scope::All);
+        self.reserved_until.is_some() && request.terms().is_some_and(has_read_all)
     }
 
     /// Until when a request that has `arrived` then is held at the most. `None`: it may go into the log.
@@ -261,48 +210,40 @@ impl Turns {
         entry: u64,
         now: Duration,
     ) -> Option<Duration> {
-        let ended = self.ended_by(request);
-        let mut until = None;
-        if let Body::Run { commands, terms, .. } = &request.body {
-            if self.queue.is_empty() && self.noted_until <= now {
-                self.unnoted = Some(entry);
-                return None;
-            }
-            let keys = keys_of(commands);
-            // The commits of others on this shard alone take no turns with a script on all keys.
-            let reserved = self
-                .firsts
-                .of_all
-                .filter(|_| ended.is_empty())
-                .map(|(_, until)| until);
-            // Transactions yield to a blocked client that was called, also while they have a turn.
-            let may_wait = |_: &Place| is_plain(terms) && !Preview::is_of_called_client(request);
-            let first = self.firsts.of(&keys).filter(may_wait);
-            until = reserved.or_else(|| {
-                self.wait_behind(first?, &keys, arrived)
-                    .filter(|until| *until > now)
-            });
-            let since = until.map(|_| arrived);
-            // Joined writes fail instead of waiting, so no turn has to wait for them then.
-            if since.is_none() || !request.is_joined() {
-                self.writes.push(Write { keys, since, entry });
-            }
+        if self.is_awaited(request) {
+            self.reserved_until = None;
         }
-        if !ended.is_empty() {
-            self.queue.retain(|turn| !ended.contains(&turn.holder));
-            self.find_firsts();
+        let Body::Run { commands, terms, .. } = &request.body else {
+            return None;
+        };
+        if self.queue.is_empty() && self.noted_until <= now && self.reserved_until.is_none() {
+            self.unnoted = Some(entry);
+            return None;
+        }
+        let (keys, overdue) = (keys_of(commands), arrived + Duration::from_millis(TURN_WAIT_MS));
+        // Turns that have waited elsewhere may keep joining ahead of a write. So once it is overdue, it waits only for the one that runs.
+        let (place, look_again) = if now < overdue {
+            (arrived, overdue)
+        } else {
+            (Duration::ZERO, Duration::MAX)
+        };
+        // Transactions yield to a blocked client that was called, also while they have a turn.
+        let may_wait = is_plain(terms)
+            && !Preview::is_of_called_client(request)
+            && !mutant::is(Mutant::WritesOvertakeTurns);
+        let first = self
+            .firsts
+            .of(&keys)
+            .filter(|(since, _)| may_wait && *since < Some(place));
+        let until = self
+            .reserved_until
+            .or(first.map(|(_, until)| until.min(look_again)));
+        let since = until.map(|_| place);
+        // Joined writes fail instead of waiting, so no turn has to wait for them then.
+        if since.is_none() || !request.is_joined() {
+            self.writes.push(Write { keys, since, entry });
         }
         until
-    }
-
-    /// How long a plain write may wait for the first turn on its keys.
-    fn wait_behind(&self, (since, until): Place, keys: &Keys, arrived: Duration) -> Option<Duration> {
-        // Turns that have waited elsewhere may keep joining ahead of it. A reservation lasts as long as its batch needs.
-        let latest = arrived + Duration::from_millis(TURN_WAIT_MS);
-        if self.reservations().any(|turn| turn.reserves_any(keys)) {
-            return Some(until);
-        }
-        (since < Some(arrived) && !mutant::is(Mutant::WritesOvertakeTurns)).then_some(until.min(latest))
     }
 
     pub(super) fn end_examining(&mut self) {
@@ -339,12 +280,7 @@ impl Turns {
             turn.has_waited = true;
             ahead.add(&turn.keys, (turn.since, turn.until));
         }
-        // Stable, so reservations stay first.
         self.queue.sort_by_key(|turn| turn.since);
-        self.find_firsts();
-    }
-
-    fn find_firsts(&mut self) {
         self.firsts = Firsts::default();
         for turn in &self.queue {
             self.firsts.add(&turn.keys, (turn.since, turn.until));
@@ -358,7 +294,7 @@ mod tests {
 
     #[test]
     fn a_full_queue_refuses_turns_until_one_leaves() {
-        let holder = |number| Holder::Waiter {
+        let holder = |number| Holder {
             node: 1,
             boot: 0,
             number,

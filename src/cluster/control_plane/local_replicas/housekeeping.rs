@@ -23,7 +23,6 @@ use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
 use quorate_machine::{Body, Machine, Request};
 use quorate_raft::{Group, Groups};
-use quorate_txn::sequencer::Holder;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The log that is kept behind a snapshot is the size of log that makes a snapshot due, divided by this.
@@ -73,7 +72,7 @@ impl Housekeeping {
             self.pins.tidy(here);
             self.memory.tend(&groups, &linked, self.router.me(), &self.router);
             for group in &groups {
-                group.end_turns(|holder| matches!(holder, Holder::Waiter { node, .. } if !here(node)));
+                group.end_turns(|holder| !here(holder.node));
                 // This sends the heartbeats of sleeping leaders.
                 group.tick().await;
                 self.let_time_pass(group);

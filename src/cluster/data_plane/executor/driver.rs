@@ -138,7 +138,7 @@ impl<'a> Serving<'a> {
         // A plain write to one shard waits at its leader instead.
         let is_unheld = route == Route::Commit || route == Route::Write && !job.request.conditions.is_empty();
         let _turn = if is_unheld && key_turns.mark(job) {
-            Box::pin(key_turns.take_for(asked.context, &[(job, asked.began)])).await
+            Box::pin(key_turns.take_for(asked.context, &[(job, asked.began)], None)).await
         } else {
             None
         };

@@ -195,7 +195,7 @@ mod tests {
                 arrived: Instant::now(),
                 started: None,
                 lead: None,
-                reservation: None,
+                lost_on: None,
                 gateway: 1,
             };
             let PeerRequest::Job(visit, ..) = visit_of(&one, number, 0, 0) else {

@@ -170,36 +170,54 @@ impl KeyTurns {
             self.are_needed() && job.request.only_reads() && self.is_any_disputed(keys_of(job));
     }
 
-    /// Waits for a turn on the disputed keys of those jobs that need one. Each comes with the time of its arrival.
-    pub(super) async fn take_for(&self, context: &Context, jobs: &[(&Job, Instant)]) -> Option<Turn> {
-        let jobs = || jobs.iter().filter(|(job, _)| job.needs_turn);
-        let disputed = self.disputed(jobs().flat_map(|(job, _)| keys_of(job)));
+    /// Waits for a turn on the disputed keys of those jobs that need one. Each comes with the time of its arrival. After a loss, the turn is
+    /// also on all keys that they have `read`, and lasts as long as they need.
+    pub(super) async fn take_for(
+        &self,
+        context: &Context,
+        jobs: &[(&Job, Instant)],
+        read: Option<&(Vec<Condition>, Duration)>,
+    ) -> Option<Turn> {
+        let marked = jobs.iter().filter(|(job, _)| job.needs_turn);
+        let mut keys = self.disputed(marked.flat_map(|(job, _)| keys_of(job)));
+        let mut needs = self.longest_script() * u32::from(jobs.iter().any(|(job, _)| job.is_alone));
+        if let Some((read, time)) = read {
+            keys.extend(self.hashes(read.iter().filter_map(Condition::key)));
+            needs = *time;
+        }
+        for (job, _) in jobs.iter().filter(|(job, _)| job.request.has_turn) {
+            // It would wait for its own connection.
+            let watched = self.hashes(job.request.conditions.iter().filter_map(Condition::key));
+            keys = &keys - &watched.collect();
+        }
         // They may have waited for other batches already.
-        let since = jobs().map(|(_, arrived)| *arrived).min()?;
-        let may_be_slow = jobs().any(|(job, _)| job.is_alone);
-        self.take_patiently(context, &disputed, since, may_be_slow).await
+        let since = jobs.iter().map(|(_, arrived)| *arrived).min()?;
+        self.take_behind_scripts(context, &keys, since, needs).await
     }
 
     /// Waits for a turn among the jobs that read all keys.
     pub(super) async fn take_on_all_keys(&self, context: &Context, since: Instant) -> Option<Turn> {
-        self.take_patiently(context, &[(0, ALL_KEYS)].into(), since, true)
+        let keys = [(0, ALL_KEYS)].into();
+        self.take_behind_scripts(context, &keys, since, self.longest_script())
             .await
+    }
+
+    fn longest_script(&self) -> Duration {
+        self.settings
+            .script_time_limit()
+            .min(Duration::from_millis(RESERVED_MS_MAX))
     }
 
     /// Waits for as long as a script that is ahead may run. It asks anew for each [`TURN_WAIT_MS`], so that the turns of a gateway that
     /// hangs end soon.
-    async fn take_patiently(
+    async fn take_behind_scripts(
         &self,
         context: &Context,
         keys: &Hashes,
         since: Instant,
-        may_be_slow: bool,
+        needs: Duration,
     ) -> Option<Turn> {
-        let script = self
-            .settings
-            .script_time_limit()
-            .min(Duration::from_millis(RESERVED_MS_MAX));
-        let (give_up, needs) = (Instant::now() + script, script * u32::from(may_be_slow));
+        let give_up = Instant::now() + self.longest_script();
         loop {
             let asked = Instant::now();
             let turn = self.take(context, keys, since, needs).await;

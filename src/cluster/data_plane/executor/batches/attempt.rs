@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::reserving::Reservations;
+use super::reserving::reserve;
 use super::timing::{Timing, lead_for};
 use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
 use crate::data_plane::executor::computed::run::{Done, Results};
@@ -61,6 +61,12 @@ fn keys_of<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Bytes> {
     keys.into_iter().cloned().collect()
 }
 
+/// Of the batches that these jobs have lost with, the slowest.
+fn lost_on(batch: &Batch) -> Option<&(Vec<Condition>, Duration)> {
+    let lost = batch.iter().filter_map(|one| one.lost_on.as_ref());
+    lost.max_by_key(|(_, needs)| *needs)
+}
+
 fn yields(job: &Job) -> bool {
     job.request.yields_after(job.conflicts)
 }
@@ -77,7 +83,6 @@ pub(crate) struct Attempts {
     pub runner: Arc<Runner>,
     pub conflicts: Arc<Conflicts>,
     pub key_turns: Arc<KeyTurns>,
-    pub reservations: Arc<Reservations>,
     pub timing: Arc<Timing>,
 }
 
@@ -108,11 +113,14 @@ impl Attempts {
     }
 
     async fn take_turn(&self, context: &Context, batch: &Batch) -> Option<Turn> {
-        if !batch.iter().any(|one| one.job.needs_turn) {
+        if !batch
+            .iter()
+            .any(|one| one.job.needs_turn || one.lost_on.is_some())
+        {
             return None;
         }
         let jobs: Vec<_> = batch.iter().map(|one| (&one.job, one.arrived)).collect();
-        Box::pin(self.key_turns.take_for(context, &jobs)).await
+        Box::pin(self.key_turns.take_for(context, &jobs, lost_on(batch))).await
     }
 
     /// Commits jobs that have plans. An error concerns all of them.
@@ -165,12 +173,13 @@ impl Attempts {
         let is_in_doubt = |job: &Job| job.is_alone || job.conflicts > 0 || job.skips_batches;
         let is_in_doubt = had_turn || batch.iter().any(|one| is_in_doubt(&one.job));
         let fresh = if is_in_doubt { Fresh::Newest } else { Fresh::Likely };
-        // Reserves only with the turn: the commit of a batch ahead of this one would end the reservation.
-        let wanted = batch.iter_mut().filter_map(|one| one.reservation.take());
-        let _reserved = match wanted.max_by_key(|(_, took)| *took) {
-            Some((touched, took)) => Box::pin(self.reservations.reserve(context, &touched, took)).await,
+        let has_read_all =
+            |(read, _): &&(Vec<_>, _)| read.iter().any(|one| matches!(one, Condition::Whole { .. }));
+        let _reserved = match lost_on(batch).filter(has_read_all) {
+            Some(&(_, needs)) => Some(Box::pin(reserve(&self.router, context, needs)).await),
             None => None,
         };
+        batch.iter_mut().for_each(|one| one.lost_on = None);
         let began = Instant::now();
         let lead = batch.iter_mut().filter_map(|one| one.lead.take()).max();
         let at = lead.map(|lead| self.time.now() + lead.as_millis() as Millis);
@@ -227,12 +236,12 @@ impl Attempts {
         let touched = std::mem::take(&mut results.touched.conditions);
         let jobs: Vec<&Job> = batch.iter().map(|one| &one.job).collect();
         let has_lost = self.conflicts.note_rerun(context, &jobs, &touched).await;
-        // A turn holds plain writes back only for so long, and only on the keys that were known before the run.
+        // Its turn, if any, was only on the keys that were disputed before the run.
         if let Some(first) = batch
             .first_mut()
             .filter(|first| has_lost && (had_turn || first.job.is_alone))
         {
-            first.reservation = Some((touched, took));
+            first.lost_on = Some((touched, 2 * took + Duration::from_millis(20)));
         }
     }
 

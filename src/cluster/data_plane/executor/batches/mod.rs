@@ -2,6 +2,6 @@
 
 pub(crate) mod attempt;
 pub(crate) mod forward;
-pub(crate) mod reserving;
+mod reserving;
 pub(crate) mod schedule;
 pub(crate) mod timing;

@@ -115,7 +115,7 @@ impl Batches {
             arrived: span.began,
             started: None,
             lead: None,
-            reservation: None,
+            lost_on: None,
             gateway: gateway.unwrap_or(self.router.me()),
         })
     }
