@@ -310,6 +310,28 @@ fn a_script_that_only_reads_stays_at_a_replica_until_it_writes() {
 }
 
 #[test]
+fn a_busy_gateway_runs_scripts_on_uncontended_keys_itself() {
+    let nodes = Nodes::start(|text| text);
+    let (guest, _) = guest_and_others(&nodes, "n");
+    let mut clients: Vec<Client> = (0..32).map(|_| nodes.client(guest)).collect();
+    let mut round = 0;
+    eventually("no script of a round is forwarded", TIMEOUT, || {
+        let before = sent_home(&nodes, guest, "committed");
+        round += 1;
+        for (at, client) in clients.iter_mut().enumerate() {
+            let request = encode(&["EVAL", COUNT, "1", &format!("{{n}}{at}")]);
+            client.send(&request).expect("the node is up");
+        }
+        for client in &mut clients {
+            assert_eq!(client.receive().expect("the node replies"), Reply::Int(round));
+        }
+        (sent_home(&nodes, guest, "committed") == before).then_some(())
+    });
+    let shard = format!("shard-{}", nodes.config.ring().shard_of(b"n"));
+    assert_ne!(nodes.leader(1, &shard), Some(guest), "it has become the leader");
+}
+
+#[test]
 fn a_flush_in_a_forwarded_script_is_audited_by_its_gateway() {
     let nodes = Nodes::start(|text| text);
     let (guest, _) = guest_and_others(&nodes, "n");

@@ -17,6 +17,9 @@ const REMEMBERED: Duration = Duration::from_secs(1);
 /// How long it stays so, unless that is renewed.
 const LASTS: Duration = Duration::from_secs(3);
 
+/// While this entry is disputed, gateways forward all their scripts (`executor/batches/offload.rs`).
+pub(crate) const OFFLOADING: u64 = 1 << 63;
+
 /// The entry that stands for all keys of a shard.
 pub(crate) fn of_shard(shard: u16) -> u64 {
     u64::from(shard)

@@ -98,6 +98,18 @@ impl ScriptProfiles {
         each.fold(ScriptProfile::default(), ScriptProfile::and)
     }
 
+    /// Whether one of the scripts has used keys that it doesn't name, in its last run on this node.
+    pub(crate) fn have_found_keys(&self, commands: &[Command]) -> bool {
+        let by_name = self.by_name.lock();
+        commands.iter().any(|command| {
+            let Command::Eval(eval) = command else {
+                return false;
+            };
+            let last = by_name.get(name(eval)).and_then(|runs| runs.last);
+            last.is_some_and(|last| last.finds_keys)
+        })
+    }
+
     /// Records a run of these commands. A script that was slow or heavy once, or has written, counts as such for its next runs, too.
     pub(crate) fn note(&self, commands: &[Command], run: ScriptProfile) {
         let each = run.takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);

@@ -137,6 +137,11 @@ pub struct Running {
 }
 
 impl Running {
+    /// How many runs the node has, with this one.
+    pub(crate) fn count_all(&self) -> usize {
+        self.scripts.inner.running.lock().len()
+    }
+
     /// Lets `SCRIPT KILL` stop this run instead of those that wait for it.
     pub(crate) fn note_alone(&self) {
         if let Some(run) = self.scripts.inner.running.lock().get_mut(&self.number) {

@@ -16,6 +16,7 @@ use crate::control_plane::placement::handover::Leaving;
 use crate::data_plane::executor::Executor;
 use crate::data_plane::executor::batches::attempt::Attempts;
 use crate::data_plane::executor::batches::forward::Forwarder;
+use crate::data_plane::executor::batches::offload::Offload;
 use crate::data_plane::executor::batches::schedule::Batches;
 use crate::data_plane::executor::batches::timing::Timing;
 use crate::data_plane::executor::computed::fetcher::Fetcher;
@@ -95,6 +96,7 @@ pub(crate) struct Basics {
     pub plans: Arc<Plans>,
     pub independent: Arc<Independent>,
     pub conflicts: Arc<Conflicts>,
+    pub offload: Arc<Offload>,
     pub key_turns: Arc<KeyTurns>,
     pub jobs: Arc<Jobs>,
 }
@@ -192,6 +194,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
             Arc::clone(&reader),
             Arc::clone(&key_turns),
         )),
+        offload: Arc::new(Offload::new(Arc::clone(&key_turns))),
         key_turns,
         planner,
         time,
@@ -278,6 +281,7 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
         time: Arc::clone(&basics.time),
     });
     Arc::new(Attempts {
+        offload: Arc::clone(&basics.offload),
         router: router.clone(),
         memory: state.memory.clone(),
         planner: Arc::clone(&basics.planner),
@@ -306,6 +310,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         attempts: attempts(wiring, basics, computing),
     });
     let forwarder = Arc::new(Forwarder {
+        offload: Arc::clone(&basics.offload),
         disputes: Arc::clone(&state.disputes),
         time: Arc::clone(&basics.time),
         settings: state.settings.clone(),

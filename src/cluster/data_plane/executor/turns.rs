@@ -305,7 +305,11 @@ impl KeyTurns {
             }
         };
         let entries: BTreeSet<u64> = keys.iter().map(entry).collect();
-        self.tell(self.disputes.renew(Vec::from_iter(entries)));
+        self.dispute_entries(Vec::from_iter(entries));
+    }
+
+    pub(super) fn dispute_entries(&self, entries: Vec<u64>) {
+        self.tell(self.disputes.renew(entries));
     }
 
     /// Whether several turns on one of these keys have just run out.
@@ -325,7 +329,7 @@ impl KeyTurns {
     /// Ends the turn of a `WATCH` that has committed. Turns prevent losses, so only its wait shows that the dispute goes on.
     pub fn end_committed(&self, mut turn: Turn) {
         turn.contended.truncate(KEYS_MAX);
-        self.tell(self.disputes.renew(std::mem::take(&mut turn.contended)));
+        self.dispute_entries(std::mem::take(&mut turn.contended));
     }
 
     fn tell(&self, keys: Vec<u64>) {

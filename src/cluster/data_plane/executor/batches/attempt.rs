@@ -15,6 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::offload::Offload;
 use super::reserving::reserve;
 use super::timing::{Timing, lead_for};
 use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
@@ -83,6 +84,7 @@ pub(crate) struct Attempts {
     pub runner: Arc<Runner>,
     pub conflicts: Arc<Conflicts>,
     pub key_turns: Arc<KeyTurns>,
+    pub offload: Arc<Offload>,
     pub timing: Arc<Timing>,
 }
 
@@ -198,7 +200,9 @@ impl Attempts {
         let committed = self.commit_run(context, batch, &mut results).await;
         drop(turn);
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
-        if matches!(committed, Err(Tried::Changed)) {
+        let has_lost = matches!(committed, Err(Tried::Changed));
+        self.offload.note_batch(batch.len(), has_lost);
+        if has_lost {
             Box::pin(self.learn(context, batch, &mut results, (began, took), lead, had_turn)).await;
         }
         let unknown = match committed {

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
+use super::offload::Offload;
 use crate::data_plane::disputes::Disputes;
 use crate::data_plane::executor::computed::runner::evals;
 use crate::data_plane::executor::context::Context;
@@ -95,6 +96,7 @@ pub(crate) struct Forwarder {
     pub router: Router,
     pub settings: Settings,
     pub disputes: Arc<Disputes>,
+    pub offload: Arc<Offload>,
     pub time: Arc<ClusterTime>,
     pub profiles: Arc<ScriptProfiles>,
     pub jobs: Arc<Jobs>,
@@ -127,7 +129,16 @@ impl Forwarder {
                     .iter()
                     .any(|key| self.disputes.has_lost_on(key_hash(key)))
         };
-        if (is_pair || job.request.is_blocking()) && !has_lost() {
+        let is_offloaded = || {
+            matches!(job.keys.len(), 1 | 2)
+                && one
+                    .running
+                    .as_ref()
+                    .is_some_and(|run| self.offload.is_on(run.count_all()))
+                && shards().all(is_here)
+                && !self.profiles.have_found_keys(&job.request.commands)
+        };
+        if (is_pair || job.request.is_blocking() || is_offloaded()) && !has_lost() {
             return None;
         }
         let only_reads = !profile.writes || job.request.only_reads();

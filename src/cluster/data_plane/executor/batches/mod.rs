@@ -2,6 +2,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod forward;
+pub(crate) mod offload;
 mod reserving;
 pub(crate) mod schedule;
 pub(crate) mod timing;
