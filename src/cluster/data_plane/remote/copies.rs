@@ -27,6 +27,8 @@ pub(super) struct Origin {
     pub version: u64,
     /// A read leaves out the fields that have expired, so this tells which are left.
     pub next_expiry: Option<Millis>,
+    /// Whether it has got another key since, which turns a lock into a plain string.
+    pub is_moved: bool,
 }
 
 #[derive(Default)]
@@ -148,6 +150,7 @@ mod tests {
                 key: "key".into(),
                 version,
                 next_expiry: None,
+                is_moved: false,
             };
             run.share(id, &origin);
             let fetch = async {

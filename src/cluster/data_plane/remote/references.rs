@@ -1,6 +1,6 @@
 //! A gateway's requests about values that are pinned at other nodes. It turns their ids into references, and back.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,8 +42,8 @@ struct Guard {
     router: Router,
     node: NodeId,
     id: u64,
-    /// `None` for a value that a run has written.
-    origin: Option<Origin>,
+    /// Not set for a value that a run has changed.
+    origin: OnceLock<Origin>,
 }
 
 impl Drop for Guard {
@@ -85,13 +85,14 @@ fn referring(
         Operand::Pinned(id, outline) => {
             let router = router.clone();
             let origin = match read {
-                Some((shard, Condition::Key { key, version })) => Some(Origin {
+                Some((shard, Condition::Key { key, version })) => OnceLock::from(Origin {
                     shard,
                     key: key.clone(),
                     version: *version,
                     next_expiry: outline.next_expiry,
+                    is_moved: false,
                 }),
-                _ => None,
+                _ => OnceLock::new(),
             };
             let guard = Arc::new(Guard {
                 router,
@@ -149,12 +150,24 @@ pub(crate) async fn pin(
 
 /// To be called before a run asks for the copy of a value, once it has the memory for that.
 pub(crate) fn share_copy(copies: &Copies, remote: &Remote) {
-    if let Some(Guard {
-        origin: Some(origin), ..
-    }) = remote.guard.downcast_ref()
-    {
+    if let Some(origin) = origin_of(remote).and_then(OnceLock::get) {
         copies.share(remote.id, origin);
     }
+}
+
+/// Notes that the value `to` is the result of `RENAME`, `MOVE` or `COPY` on the value `from`.
+pub(crate) fn note_moved(from: &Remote, to: &Remote) {
+    if let Some((origin, moved)) = origin_of(from).and_then(OnceLock::get).zip(origin_of(to)) {
+        moved.get_or_init(|| Origin {
+            next_expiry: to.outline.next_expiry,
+            is_moved: true,
+            ..origin.clone()
+        });
+    }
+}
+
+fn origin_of(remote: &Remote) -> Option<&OnceLock<Origin>> {
+    remote.guard.downcast_ref::<Guard>().map(|guard| &guard.origin)
 }
 
 /// Answers the request of a run that has these `copies`.

@@ -15,14 +15,14 @@ use std::slice;
 
 use bytes::Bytes;
 
-use crate::data_plane::remote::references::{Answer, TOO_LARGE, operand};
+use crate::data_plane::remote::references::{Answer, TOO_LARGE, note_moved, operand};
 use crate::rpc::remote::RemoteRequest;
 use quorate_base::bounds::COPIED_VALUE_BYTES_MAX;
 use quorate_base::limits::REPLIES_BYTES_MAX;
 use quorate_base::{NodeId, Reply};
 use quorate_machine::overlay::Overlay;
 use quorate_machine::values::Remote;
-use quorate_machine::{Command, Touches};
+use quorate_machine::{Command, KeyContent, Touches};
 use quorate_script::Left;
 use quorate_txn::Plan;
 
@@ -49,6 +49,21 @@ fn remote_at<'a>(view: &'a Overlay<'_>, key: &[u8]) -> Option<&'a Remote> {
 
 fn place_of(view: &Overlay<'_>, key: &[u8]) -> Option<NodeId> {
     Some(remote_at(view, key)?.node)
+}
+
+/// The value that a command has put under another key, as it is in `view` and as it is `written`.
+fn moved_by<'a>(
+    command: &Command,
+    view: &'a Overlay<'_>,
+    written: &'a [(Bytes, KeyContent)],
+) -> Option<(&'a Remote, &'a Remote)> {
+    let (from, to) = match command.plain() {
+        Command::Rename { from, to, .. } | Command::Move { from, to } => (from, to),
+        Command::Copy(copy) => (&copy.from, &copy.to),
+        _ => return None,
+    };
+    let (_, content) = written.iter().find(|(key, _)| key == to && key != from)?;
+    remote_at(view, from).zip(content.as_ref()?.0.view().remote())
 }
 
 /// Whether the machine has free memory for a copy, and for the message that brings it.
@@ -155,6 +170,11 @@ impl Dispatch<'_> {
         };
         match (self.ask)(node, request)? {
             Answer::Ran(reply, aftermath, written) => {
+                if let Some((from, to)) = moved_by(command, view, &written)
+                    && (reply == Reply::Int(1) || reply == Reply::ok())
+                {
+                    note_moved(from, to);
+                }
                 view.adopt(aftermath, written);
                 Ok(reply)
             }
