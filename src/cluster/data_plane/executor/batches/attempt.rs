@@ -181,7 +181,9 @@ impl Attempts {
             Some(&(_, needs)) => Some(Box::pin(reserve(&self.router, context, needs)).await),
             None => None,
         };
-        batch.iter_mut().for_each(|one| one.lost_on = None);
+        for one in batch.iter_mut() {
+            one.lost_on = None;
+        }
         let began = Instant::now();
         let lead = batch.iter_mut().filter_map(|one| one.lead.take()).max();
         let at = lead.map(|lead| self.time.now() + lead.as_millis() as Millis);

@@ -27,14 +27,14 @@ impl Drop for Reserved {
     }
 }
 
-fn is_coordinator(group: &GroupId) -> bool {
+fn is_coordinator(group: GroupId) -> bool {
     matches!(group, GroupId::Coordinator(_))
 }
 
-async fn ask(router: &Router, is_asked: fn(&GroupId) -> bool, lasts: Duration) {
+async fn ask(router: &Router, is_asked: fn(GroupId) -> bool, lasts: Duration) {
     let (ms, limit) = (lasts.as_millis() as u64, Instant::now() + RESERVE);
     let request = PeerRequest::Reserve { keys: None, ms };
-    let groups = router.all_groups().into_iter().filter(is_asked);
+    let groups = router.all_groups().into_iter().filter(|group| is_asked(*group));
     // Errors need no handling: without a reservation, the next run may fail as the last one did.
     join_all(groups.map(|group| router.ask(group, &request, limit))).await;
 }
