@@ -16,7 +16,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::offload::Offload;
-use super::reserving::reserve;
+use super::reserving::{Reserved, reserve};
 use super::timing::{Timing, lead_for};
 use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
 use crate::data_plane::executor::computed::run::{Done, Results};
@@ -60,12 +60,6 @@ enum Committed {
 fn keys_of<'a>(jobs: impl Iterator<Item = &'a Job>) -> Vec<Bytes> {
     let keys: BTreeSet<&Bytes> = jobs.flat_map(|job| &job.keys).collect();
     keys.into_iter().cloned().collect()
-}
-
-/// Of the batches that these jobs have lost with, the slowest.
-fn lost_on(batch: &Batch) -> Option<&(Vec<Condition>, Duration)> {
-    let lost = batch.iter().filter_map(|one| one.lost_on.as_ref());
-    lost.max_by_key(|(_, needs)| *needs)
 }
 
 fn yields(job: &Job) -> bool {
@@ -122,7 +116,17 @@ impl Attempts {
             return None;
         }
         let jobs: Vec<_> = batch.iter().map(|one| (&one.job, one.arrived)).collect();
-        Box::pin(self.key_turns.take_for(context, &jobs, lost_on(batch))).await
+        let lost = batch.iter().filter_map(|one| one.lost_on.as_ref());
+        let slowest = lost.max_by_key(|(_, needs)| *needs);
+        Box::pin(self.key_turns.take_for(context, &jobs, slowest)).await
+    }
+
+    /// Holds back all writes if the last run has read all keys and lost. The loss then counts for no further run.
+    async fn reserve_after_loss(&self, context: &Context, batch: &mut Batch) -> Option<Reserved> {
+        let lost = batch.iter_mut().filter_map(|one| one.lost_on.take());
+        let (read, needs) = lost.max_by_key(|(_, needs)| *needs)?;
+        read.iter().find(|one| matches!(one, Condition::Whole { .. }))?;
+        Some(Box::pin(reserve(&self.router, context, needs)).await)
     }
 
     /// Commits jobs that have plans. An error concerns all of them.
@@ -175,15 +179,7 @@ impl Attempts {
         let is_in_doubt = |job: &Job| job.is_alone || job.conflicts > 0 || job.skips_batches;
         let is_in_doubt = had_turn || batch.iter().any(|one| is_in_doubt(&one.job));
         let fresh = if is_in_doubt { Fresh::Newest } else { Fresh::Likely };
-        let has_read_all =
-            |(read, _): &&(Vec<_>, _)| read.iter().any(|one| matches!(one, Condition::Whole { .. }));
-        let _reserved = match lost_on(batch).filter(has_read_all) {
-            Some(&(_, needs)) => Some(Box::pin(reserve(&self.router, context, needs)).await),
-            None => None,
-        };
-        for one in batch.iter_mut() {
-            one.lost_on = None;
-        }
+        let _reserved = self.reserve_after_loss(context, batch).await;
         let began = Instant::now();
         let lead = batch.iter_mut().filter_map(|one| one.lead.take()).max();
         let at = lead.map(|lead| self.time.now() + lead.as_millis() as Millis);
