@@ -1,14 +1,16 @@
 //! Counts the wake-ups and allocations of a request, so that they can't creep back.
 //!
 //! The nodes run in the test's thread, and only while it lets them. So all requests of a round are in the sockets before these are polled.
-//! Timers and a busy machine can only add to the counts, so the best round counts.
+//! Timers can only add to the counts, so the best round counts. Their clock stands still while the nodes work, or a busy machine would have
+//! dozens of them in each round.
 
 use std::cell::Cell;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
+use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::{LocalBoxFuture, select_all};
 use quorate::cluster::Env;
@@ -16,11 +18,11 @@ use quorate::config::Config;
 use quorate::gateway::{ServerError, ServerOptions, serve};
 use test_support::wire::encode;
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{Notify, watch};
 
 const CLIENTS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(60);
+const TICK: Duration = Duration::from_millis(1);
 
 thread_local! {
     static POLLS: Cell<u64> = const { Cell::new(0) };
@@ -42,6 +44,8 @@ struct Cost {
 struct Driven<'a> {
     nodes: Vec<LocalBoxFuture<'a, Result<(), ServerError>>>,
     runtime: Runtime,
+    /// Notified after each [`TICK`] of real time. Ticks that pass while the nodes work count as one.
+    ticks: Arc<Notify>,
 }
 
 impl Driven<'_> {
@@ -50,7 +54,8 @@ impl Driven<'_> {
         let waiting = async {
             while !is_done() {
                 assert!(began.elapsed() < TIMEOUT, "the nodes don't answer");
-                tokio::time::sleep(Duration::from_millis(1)).await;
+                self.ticks.notified().await;
+                tokio::time::advance(TICK).await;
             }
         };
         self.runtime.block_on(async {
@@ -129,14 +134,19 @@ fn check(nodes: u16, clients: usize, set: Cost, get: Cost) {
     });
     quorate::host::gate_tasks(count_poll);
     let mut runtime = Builder::new_current_thread();
+    let runtime = runtime.event_interval(1000).enable_all().start_paused(true);
     let mut driven = Driven {
         nodes: nodes.collect(),
-        runtime: runtime
-            .event_interval(1000)
-            .enable_all()
-            .build()
-            .expect("a runtime"),
+        runtime: runtime.build().expect("a runtime"),
+        ticks: Arc::default(),
     };
+    let ((_running, ended), ticks) = (channel::<()>(), Arc::clone(&driven.ticks));
+    // A blocking task also keeps tokio from advancing the clock by itself.
+    driven.runtime.spawn_blocking(move || {
+        while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
+            ticks.notify_one();
+        }
+    });
     drop(listeners);
     driven.run_until(|| ready.iter().all(|ready| *ready.borrow()));
     for node in &config.nodes {
