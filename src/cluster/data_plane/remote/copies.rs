@@ -103,11 +103,13 @@ impl Copies {
 
     /// Lets [`Copies::get`] use the copy that other runs have or are fetching for this origin.
     pub(super) fn share(&self, id: u64, origin: &Origin) {
-        let mut by_origin = self.by_origin.lock();
-        by_origin.retain(|_, copy| copy.strong_count() > 0);
+        let (mut by_origin, mut by_id) = (self.by_origin.lock(), self.by_id.lock());
+        if by_id.is_empty() {
+            by_origin.retain(|_, copy| copy.strong_count() > 0);
+        }
         let copy = by_origin.get(origin).and_then(Weak::upgrade).unwrap_or_default();
         by_origin.insert(origin.clone(), Arc::downgrade(&copy));
-        self.by_id.lock().insert(id, copy);
+        by_id.insert(id, copy);
     }
 
     /// The value of the reference with this id. Only one run at a time awaits its `fetch`, and the next one does if that fails.
