@@ -53,7 +53,7 @@ const OTHER_LIMITS: &[(&str, &str)] = &[
     // The work of one step. The rest follows in the next, or takes a slower path.
     ("base/limits.rs", "BURST_BYTES_MAX CHORE_ENTRIES_MAX EVICT_SAMPLE_KEYS_MAX EXPLAINED_MAX"),
     ("cluster/data_plane/executor/batches/forward.rs", "JOB_BYTES_MAX"),
-    ("cluster/data_plane/executor/batches/offload.rs", "SCRIPTS_MAX DEBT_MAX"),
+    ("cluster/data_plane/executor/batches/crowding.rs", "SCRIPTS_MAX DEBT_MAX"),
     ("cluster/data_plane/executor/computed/run.rs", "INSTRUCTIONS_MAX BATCH_INSTRUCTIONS_MAX IN_PLACE_INSTRUCTIONS_MAX"),
     ("cluster/data_plane/executor/shards/bundles.rs", "REQUEST_BYTES_MAX BYTES_MAX"),
     ("cluster/data_plane/executor/shards/joined_write.rs", "BYTES_MAX"),

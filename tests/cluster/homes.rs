@@ -332,6 +332,39 @@ fn a_busy_gateway_runs_scripts_on_uncontended_keys_itself() {
 }
 
 #[test]
+fn transfers_of_a_crowded_cluster_share_one_home() {
+    const CLIENTS: u64 = 150;
+    let nodes = Nodes::start(|text| text);
+    let each = NODES.into_iter().flat_map(|node| (0..CLIENTS).map(move |_| node));
+    let mut clients: Vec<Client> = each.map(|node| nodes.client(node)).collect();
+    let forwarded = || NODES.map(|node| sent_home(&nodes, node, "committed"));
+    eventually("one node runs all scripts of a round", TIMEOUT, || {
+        let before = forwarded();
+        for (at, client) in clients.iter_mut().enumerate() {
+            let keys = [at, at * 7 + 1].map(|n| format!("account:{}", n % 200));
+            client
+                .send(&encode(&["EVAL", COUNT, "2", &keys[0], &keys[1]]))
+                .expect("the node is up");
+        }
+        for client in &mut clients {
+            let reply = client.receive().expect("the node replies");
+            assert!(matches!(reply, Reply::Int(_)), "{reply:?}");
+        }
+        let mut counts: Vec<u64> = forwarded()
+            .iter()
+            .zip(before)
+            .map(|(now, before)| now - before)
+            .collect();
+        counts.sort_unstable();
+        (counts == [0, CLIENTS, CLIENTS]).then_some(())
+    });
+    let leaders: BTreeSet<_> = (0..3)
+        .map(|shard| nodes.leader(1, &format!("shard-{shard}")))
+        .collect();
+    assert!(leaders.len() > 1, "one node leads all shards");
+}
+
+#[test]
 fn a_flush_in_a_forwarded_script_is_audited_by_its_gateway() {
     let nodes = Nodes::start(|text| text);
     let (guest, _) = guest_and_others(&nodes, "n");

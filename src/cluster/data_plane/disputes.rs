@@ -17,8 +17,8 @@ const REMEMBERED: Duration = Duration::from_secs(1);
 /// How long it stays so, unless that is renewed.
 const LASTS: Duration = Duration::from_secs(3);
 
-/// While this entry is disputed, gateways forward all their scripts (`executor/batches/offload.rs`).
-pub(crate) const OFFLOADING: u64 = 1 << 63;
+/// The entry that is disputed while the cluster is crowded (`executor/batches/crowding.rs`). Nobody takes turns for it.
+pub(crate) const CROWDED: u64 = 1 << 63;
 
 /// The entry that stands for all keys of a shard.
 pub(crate) fn of_shard(shard: u16) -> u64 {
@@ -54,13 +54,13 @@ impl State {
     /// Returns false if the table is full.
     fn set(&mut self, key: u64, count: u8, now: Instant) -> bool {
         // Shards always have room, since they stand in for the keys that have none.
-        let is_shard = u16::try_from(key).is_ok();
-        if !is_shard && !self.keys.contains_key(&key) && CONTENDED_KEYS_MAX.is_reached(self.keys.len()) {
+        let has_room = u16::try_from(key).is_ok() || key == CROWDED;
+        if !has_room && !self.keys.contains_key(&key) && CONTENDED_KEYS_MAX.is_reached(self.keys.len()) {
             return false;
         }
         let until = now + if count < LOSSES { REMEMBERED } else { LASTS };
         self.keys.insert(key, Losses { count, until });
-        if count >= LOSSES {
+        if count >= LOSSES && key != CROWDED {
             self.ends = Some(until);
         }
         true

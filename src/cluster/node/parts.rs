@@ -15,8 +15,8 @@ use crate::control_plane::metadata::users::ClusterUsers;
 use crate::control_plane::placement::handover::Leaving;
 use crate::data_plane::executor::Executor;
 use crate::data_plane::executor::batches::attempt::Attempts;
+use crate::data_plane::executor::batches::crowding::Crowding;
 use crate::data_plane::executor::batches::forward::Forwarder;
-use crate::data_plane::executor::batches::offload::Offload;
 use crate::data_plane::executor::batches::schedule::Batches;
 use crate::data_plane::executor::batches::timing::Timing;
 use crate::data_plane::executor::computed::fetcher::Fetcher;
@@ -96,7 +96,7 @@ pub(crate) struct Basics {
     pub plans: Arc<Plans>,
     pub independent: Arc<Independent>,
     pub conflicts: Arc<Conflicts>,
-    pub offload: Arc<Offload>,
+    pub crowding: Arc<Crowding>,
     pub key_turns: Arc<KeyTurns>,
     pub jobs: Arc<Jobs>,
 }
@@ -194,7 +194,11 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
             Arc::clone(&reader),
             Arc::clone(&key_turns),
         )),
-        offload: Arc::new(Offload::new(Arc::clone(&key_turns))),
+        crowding: Arc::new(Crowding {
+            turns: Arc::clone(&key_turns),
+            busy_until: tokio::time::Instant::now().into(),
+            debt: 0.into(),
+        }),
         key_turns,
         planner,
         time,
@@ -281,7 +285,7 @@ fn attempts(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Arc<
         time: Arc::clone(&basics.time),
     });
     Arc::new(Attempts {
-        offload: Arc::clone(&basics.offload),
+        crowding: Arc::clone(&basics.crowding),
         router: router.clone(),
         memory: state.memory.clone(),
         planner: Arc::clone(&basics.planner),
@@ -310,7 +314,7 @@ fn batching(wiring: &Wiring<'_>, basics: &Basics, computing: &Computing) -> Batc
         attempts: attempts(wiring, basics, computing),
     });
     let forwarder = Arc::new(Forwarder {
-        offload: Arc::clone(&basics.offload),
+        crowding: Arc::clone(&basics.crowding),
         disputes: Arc::clone(&state.disputes),
         time: Arc::clone(&basics.time),
         settings: state.settings.clone(),

@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `interactive/` | `DraftReads`, `Drafts` | run the commands between `BEGIN` and `COMMIT` |
 //! | here | `Executor`, `Guests` | drive the requests of this node's clients, and those that other gateways have forwarded |
-//! | `batches/` | `Offload`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
+//! | `batches/` | `Crowding`, `Timing`, `Attempts`, `Batches`, `Forwarder` | commit jobs together |
 //! | `computed/` | `Functions`, `Fetcher`, `Surroundings`, `Runner` | run jobs outside the log |
 //! | here | `Losers`, `KeyTurns`, `Conflicts` | take turns on disputed keys, and find transactions that have lost already |
 //! | `shards/` | `Bundles`, `Reader`, `Settler`, `Writer`, `Records`, `Plans`, `Independent` | send requests to groups |

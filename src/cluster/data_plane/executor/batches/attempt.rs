@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::offload::Offload;
+use super::crowding::Crowding;
 use super::reserving::{Reserved, reserve};
 use super::timing::{Timing, lead_for};
 use crate::data_plane::executor::computed::fetcher::{Fetcher, Fresh};
@@ -78,7 +78,7 @@ pub(crate) struct Attempts {
     pub runner: Arc<Runner>,
     pub conflicts: Arc<Conflicts>,
     pub key_turns: Arc<KeyTurns>,
-    pub offload: Arc<Offload>,
+    pub crowding: Arc<Crowding>,
     pub timing: Arc<Timing>,
 }
 
@@ -199,7 +199,7 @@ impl Attempts {
         drop(turn);
         tracing::debug!(count = batch.len(), ?took, whole = ?began.elapsed(), "a batch has ended");
         let has_lost = matches!(committed, Err(Tried::Changed));
-        self.offload.note_batch(batch.len(), has_lost);
+        self.crowding.note_batch(batch.len(), has_lost);
         if has_lost {
             Box::pin(self.learn(context, batch, &mut results, (began, took), lead, had_turn)).await;
         }

@@ -1,6 +1,9 @@
 //! Forwards a computed job that writes to its *home*, the leader of the first of its shards. There it finds its values, and shares batches
 //! with the jobs of all gateways instead of making them fail. The first shard, since jobs on the same few keys then mostly have the same
-//! home.
+//! home. Two exceptions follow the load (`crowding.rs`):
+//!
+//! - A busy gateway runs small scripts on its own replica. Otherwise one node would run the Lua of all gateways.
+//! - In a crowded cluster, jobs on several slots share one home. At several homes, most of their batches would run twice.
 //!
 //! The job travels with a number: its client's, or one of its gateway. The commit records the replies under it. So if the home doesn't
 //! answer, the gateway settles the number, and then answers its client or runs the job itself.
@@ -14,7 +17,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::offload::Offload;
+use super::crowding::Crowding;
 use crate::data_plane::disputes::Disputes;
 use crate::data_plane::executor::computed::runner::evals;
 use crate::data_plane::executor::context::Context;
@@ -30,6 +33,7 @@ use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::rpc::visits::{Visit, Visited};
 use crate::settings::Settings;
+use quorate_base::slot::slot_of;
 use quorate_base::{GroupId, Micros, NodeId, Result};
 use quorate_machine::key_table::key_hash;
 use quorate_machine::{Command, Rules};
@@ -40,11 +44,13 @@ const SHORT_BYTES: usize = 128;
 /// Larger jobs run at their gateways. The texts of their scripts don't count.
 const JOB_BYTES_MAX: usize = 128 << 10;
 
-/// The node that seems to be the home, and the shard that it leads.
+/// The node that seems to be the home, and a shard that it leads.
 #[derive(Clone, Copy)]
 pub(crate) struct Home {
     node: NodeId,
     shard: u16,
+    /// The shard for whose keys the job is forwarded.
+    used: u16,
 }
 
 fn may_leave(request: &Execution) -> bool {
@@ -96,7 +102,7 @@ pub(crate) struct Forwarder {
     pub router: Router,
     pub settings: Settings,
     pub disputes: Arc<Disputes>,
-    pub offload: Arc<Offload>,
+    pub crowding: Arc<Crowding>,
     pub time: Arc<ClusterTime>,
     pub profiles: Arc<ScriptProfiles>,
     pub jobs: Arc<Jobs>,
@@ -119,9 +125,15 @@ impl Forwarder {
         let ring = self.planner.ring();
         let shards = || job.keys.iter().map(|key| ring.shard_of(key));
         let is_here = |shard: u16| self.router.has_replica(GroupId::Shard(shard));
-        // Two keys on two shards need two phases anywhere, and a woken client is waited for only briefly (P19). So these jobs take the
-        // further hop only if they would lose here.
-        let is_pair = job.keys.len() == 2 && shards().min() != shards().max() && shards().all(is_here);
+        let is_small = matches!(job.keys.len(), 1 | 2) && shards().all(is_here);
+        let running = one.running.as_ref().filter(|_| is_small);
+        let is_busy = running.is_some_and(|run| self.crowding.note_scripts(run.count_all()));
+        let is_crowded = self.crowding.is_crowded();
+        // Two shards need two phases anywhere, and a woken client is waited for only briefly (P19).
+        let gains_little = || {
+            shards().min() != shards().max()
+                || is_busy && !self.profiles.have_found_keys(&job.request.commands)
+        };
         let has_lost = || {
             job.conflicts > 0
                 || job
@@ -129,28 +141,29 @@ impl Forwarder {
                     .iter()
                     .any(|key| self.disputes.has_lost_on(key_hash(key)))
         };
-        let is_offloaded = || {
-            matches!(job.keys.len(), 1 | 2)
-                && one
-                    .running
-                    .as_ref()
-                    .is_some_and(|run| self.offload.is_on(run.count_all()))
-                && shards().all(is_here)
-                && !self.profiles.have_found_keys(&job.request.commands)
-        };
-        if (is_pair || job.request.is_blocking() || is_offloaded()) && !has_lost() {
+        if (is_small && !is_crowded && gains_little() || job.request.is_blocking()) && !has_lost() {
             return None;
         }
         let only_reads = !profile.writes || job.request.only_reads();
-        let shard = if only_reads {
+        let used = if only_reads {
             // Any replica will do, so it leaves only if there is none here.
             shards().find(|&shard| !is_here(shard))?
         } else {
             // Without keys, nothing tells which of several shards a script needs.
             shards().min().or((ring.shards() == 1).then_some(0))?
         };
+        let is_gathered = is_crowded && !only_reads && self.can_gather(&job.keys, shards());
+        let shard = if is_gathered { 0 } else { used };
         let node = self.router.leader(GroupId::Shard(shard));
-        (node != self.router.me() && may_leave(&job.request)).then_some(Home { node, shard })
+        (node != self.router.me() && may_leave(&job.request)).then_some(Home { node, shard, used })
+    }
+
+    /// Whether the leader of shard 0 suits a job on these keys. Those of one slot have a home together anyway.
+    fn can_gather(&self, keys: &[Bytes], mut shards: impl Iterator<Item = u16>) -> bool {
+        let (node, map) = (self.router.leader(GroupId::Shard(0)), self.router.map());
+        keys.iter().any(|key| slot_of(key) != slot_of(&keys[0]))
+            && self.planner.has_leader(0)
+            && shards.all(|shard| map.replicas(GroupId::Shard(shard)).contains(&node))
     }
 
     /// Also returns what [`Forwarder::look_up`] needs, with [`Next::LookUp`].
@@ -160,7 +173,7 @@ impl Forwarder {
         one: &mut Scheduled,
         home: Home,
     ) -> (Next, Option<Unanswered>) {
-        let (context, shard) = (asked.context, GroupId::Shard(home.shard));
+        let (context, shard) = (asked.context, GroupId::Shard(home.used));
         let open = self
             .writer
             .number_for(asked, one.job.number.map_or(GroupId::ANY, |own| own.coordinator));

@@ -1,8 +1,8 @@
 //! Jobs that share commits: their way through the scheduler, and what keeps them from starving.
 
 pub(crate) mod attempt;
+pub(crate) mod crowding;
 pub(crate) mod forward;
-pub(crate) mod offload;
 mod reserving;
 pub(crate) mod schedule;
 pub(crate) mod timing;
