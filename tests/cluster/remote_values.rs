@@ -1,12 +1,14 @@
 //! Scripts and transactions after `BEGIN` use large keys of which their node has no replica. The values stay where they are.
 
 use std::net::SocketAddr;
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::machine::commands::{Across, Tag, parse};
 use quorate::machine::{Command, Touches};
 use quorate::testing::Cluster;
 use test_support::examples::{self, Example, Growth, Words};
+use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode_bytes};
 
 use crate::in_process;
@@ -296,6 +298,37 @@ fn the_reads_after_begin_cost_the_same_however_many_keys_came_before() {
         many < 2 * few,
         "{few} bytes for each of 100 keys, and {many} for each of 1,000"
     );
+}
+
+#[test]
+fn consecutive_scripts_go_on_with_a_copy_and_still_see_the_writes_of_others() {
+    const LISTS: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
+    let cluster = spread();
+    let (mut client, mut other) = (open(cluster.addrs()[0]), open(cluster.addrs()[1]));
+    let elements = vec!["x".repeat(1000); 100].join(" ");
+    for list in LISTS {
+        call(&mut client, &format!("RPUSH {list} {elements}"));
+    }
+    let script = "local n = 0 for _, key in ipairs(KEYS) do redis.call('lrange', key, 0, 49) n = n + redis.call('rpush', key, '') end return n";
+    let request = [&["EVAL", script, "6"], &LISTS[..]].concat();
+    let mut length = 600;
+    for list in LISTS {
+        eventually(
+            "a script needs no elements from another node",
+            Duration::from_secs(60),
+            || {
+                let bytes = (0..8).map(|_| {
+                    let before = cluster.bytes_between_nodes();
+                    length += 6;
+                    assert_eq!(client.call(&request).expect("the node is up"), Reply::Int(length));
+                    cluster.bytes_between_nodes() - before
+                });
+                bytes.min().filter(|bytes| *bytes < FEW_BYTES)
+            },
+        );
+        call(&mut other, &format!("RPUSH {list} y"));
+        length += 1;
+    }
 }
 
 #[test]

@@ -74,6 +74,7 @@ hunts! {
     }
     OF_REMOTE_VALUES {
         remote_writes_unseen: 0, CYCLE;
+        kept_copy_unchecked: 0, CYCLE;
     }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";

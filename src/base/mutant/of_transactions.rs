@@ -235,6 +235,8 @@ macro_rules! with_faults_of_transactions {
             MomentByReplica "moment-by-replica" "P1" Nodes;
             /// After a write to a value at another node, a transaction goes on with the value from before.
             RemoteWritesUnseen "remote-writes-unseen" "P1" Nodes;
+            /// A batch takes the copy of a remote value that an earlier one has left, although the key has a newer version.
+            KeptCopyUnchecked "kept-copy-unchecked" "P1" Nodes;
             /// `COMMIT` checks only the keys that the transaction writes, which allows write skew.
             OnlyWritesChecked "only-writes-checked" "P1" Nodes;
             /// After `BEGIN`, a transaction has a turn only on the first disputed keys that it reads.

@@ -309,6 +309,7 @@ impl Attempts {
         }
         let commands = std::mem::take(&mut results.commands);
         let used: Used = std::mem::take(&mut results.used);
+        self.fetcher.recent.note_spent(std::mem::take(&mut results.spent));
         let plan = |commands: &[_], conditions: &[_]| self.planner.plan_for(commands, conditions);
         let mut commit = Commit::of_run(
             &ran,
@@ -338,8 +339,8 @@ impl Attempts {
             return Ok(Committed::Refused(used));
         }
         self.credit_gateways(batch, &commit);
-        let forget = |_: &Tried| recent.forget(results.touched.conditions.iter().filter_map(Condition::key));
-        let mut replies = replies_of(committed).inspect_err(forget)?;
+        let doubt = |_: &Tried| recent.doubt(results.touched.conditions.iter().filter_map(Condition::key));
+        let mut replies = replies_of(committed).inspect_err(doubt)?;
         // A script may reply that time. It has not come yet if no shard took part, or if their clocks are ahead.
         self.time.wait_until(at.map(|at| at + 1)).await;
         match commit.stamps(&mut replies) {

@@ -15,6 +15,7 @@ use std::slice;
 
 use bytes::Bytes;
 
+use crate::data_plane::recent::{Recent, kept_copy_bytes_max};
 use crate::data_plane::remote::references::{Answer, TOO_LARGE, note_moved, operand};
 use crate::rpc::remote::RemoteRequest;
 use quorate_base::bounds::COPIED_VALUE_BYTES_MAX;
@@ -38,6 +39,8 @@ pub(super) struct Dispatch<'a> {
     pub make_room: &'a dyn Fn(&Remote) -> bool,
     /// For each key, what this run has spent on commands that went to another node, in bytes.
     pub spent: &'a RefCell<BTreeMap<Bytes, usize>>,
+    /// Has the same for the batches before it.
+    pub recent: &'a Recent,
 }
 
 /// The bytes of values at each node. `None` is this one.
@@ -123,10 +126,19 @@ impl Dispatch<'_> {
         // A round trip costs about as much as a quarter of the largest value that is copied at once.
         let trip = COPIED_VALUE_BYTES_MAX.get() / 4;
         let mut spent = self.spent.borrow_mut();
-        let spent = spent.entry(key.clone()).or_default();
-        let before = *spent;
-        *spent += trip + along;
-        weight <= REPLIES_BYTES_MAX && fits(view, weight) && before > weight.min(TRIPS * trip)
+        let earlier = || {
+            if weight <= kept_copy_bytes_max() {
+                self.recent.spent_on(key)
+            } else {
+                0
+            }
+        };
+        let spent = spent.entry(key.clone()).or_insert_with(earlier);
+        let is_cheaper =
+            weight <= REPLIES_BYTES_MAX && fits(view, weight) && *spent > weight.min(TRIPS * trip);
+        // If the copy doesn't last, the next one has to be earned again.
+        *spent = if is_cheaper { 0 } else { *spent + trip + along };
+        is_cheaper
     }
 
     /// Gets the whole value of a key, if it is remote.

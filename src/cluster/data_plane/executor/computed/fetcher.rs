@@ -31,10 +31,11 @@ use crate::rpc::router::Router;
 use quorate_base::bounds::COPIED_VALUE_BYTES_MAX;
 use quorate_base::database::key_in;
 use quorate_base::limits::{REPLIES_BYTES_MAX, SMALL_VALUES_BYTES};
-use quorate_base::{Error, GroupId, Millis, Reply, Result, RetryReason};
+use quorate_base::{Error, GroupId, Millis, Mutant, Reply, Result, RetryReason, mutant};
 use quorate_machine::key_table::{KeyTable, key_hash};
 use quorate_machine::{
-    Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Rules, Seen, Shard, Terms, soonest,
+    Body, Command, Condition, KeyContent, Read, ReadOutcome, Request, Rules, Seen, Shard, Terms, is_remote,
+    soonest,
 };
 use quorate_raft::Group;
 use quorate_txn::{Optimistic, Stamped, Work};
@@ -100,6 +101,9 @@ impl Fetcher {
         let rest = self.fetch_here(keys, fresh, &mut fetched);
         self.fetch_rest(context, rest, large, deadline, &mut fetched)
             .await?;
+        for one in fetched.values_mut() {
+            self.use_kept_copy(one);
+        }
         Ok(fetched)
     }
 
@@ -156,6 +160,19 @@ impl Fetcher {
             fetched.extend(keys.into_iter().zip(seen?));
         }
         Ok(())
+    }
+
+    /// Replaces a reference by the copy that the last batches have left. Equal versions of a key have equal values, except that the leader
+    /// leaves out the fields that have expired.
+    fn use_kept_copy(&self, (held, condition): &mut Fetched) {
+        if is_remote(held)
+            && let Condition::Key { key, version } = condition
+            && let Some(kept) = self.recent.get(key)
+            && (kept.version == *version || mutant::is(Mutant::KeptCopyUnchecked))
+            && soonest(&kept.held) == soonest(held)
+        {
+            *held = kept.held;
+        }
     }
 
     /// The values of `keys`, each by a linearizable read. Together they need not be of one moment.

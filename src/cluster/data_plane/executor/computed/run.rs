@@ -113,6 +113,8 @@ pub(crate) struct Results {
     pub touched: Terms,
     /// The keys as a batch has left them. Empty for a transaction that runs alone.
     pub used: Used,
+    /// What a batch has spent on round trips for each remote key.
+    pub spent: BTreeMap<Bytes, usize>,
     /// See [`Peaks`].
     pub peaks: BTreeMap<Bytes, usize>,
     /// When the first of the keys or fields that were read expires.
@@ -271,6 +273,11 @@ impl Run {
                 expiry_of_all.or(values.next_expiry()),
             );
             Results {
+                spent: if self.shared {
+                    values.take_spent()
+                } else {
+                    BTreeMap::new()
+                },
                 peaks,
                 next_expiry,
                 ..self.commit_of(values, &mut scratch, needs_memory)

@@ -284,6 +284,7 @@ impl Values {
                 has_room
             },
             spent: &self.spent,
+            recent: &self.around.fetcher.recent,
         })
     }
 
@@ -300,6 +301,11 @@ impl Values {
 
     pub(crate) fn ring(&self) -> Arc<Ring> {
         self.around.planner.ring()
+    }
+
+    /// See [`Dispatch::spent`].
+    pub(super) fn take_spent(&self) -> BTreeMap<Bytes, usize> {
+        self.spent.take()
     }
 
     /// The keys that were found since the last call.
