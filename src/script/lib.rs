@@ -59,8 +59,8 @@ pub fn sha1_hex(body: &[u8]) -> String {
 
 /// What a script needs from the node while it runs.
 pub trait Outside {
-    /// The values of these keys, which the overlay doesn't have yet. `None`: they can't be read now.
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>>;
+    /// The values of a command's keys that the overlay doesn't have yet. `None`: they can't be read now.
+    fn values(&self, command: &Command, keys: &[Bytes]) -> Option<Vec<KeyContent>>;
 
     /// Runs a command whose values are in `view`. Some of them may be references to values at other nodes.
     ///
@@ -122,7 +122,7 @@ impl RunContext<'_> {
             _ if self.known.borrow().is_some() => return Err(Left::NeedsAll),
             Touches::Everything | Touches::Shard(_) => return Ok(()),
         };
-        self.need(keys.iter().copied(), view)?;
+        self.need(command, keys.iter().copied(), view)?;
         if !command.finds_keys() {
             return Ok(());
         }
@@ -130,11 +130,16 @@ impl RunContext<'_> {
         keys.iter().try_for_each(|key| self.outside.resolve(key, view))?;
         let too_long = Left::Limit("the keys that the patterns of SORT name are too many or too long");
         let found = command.found_keys(view).ok_or(too_long)?;
-        self.need(found.iter(), view)?;
+        self.need(command, found.iter(), view)?;
         found.iter().try_for_each(|key| self.outside.resolve(key, view))
     }
 
-    fn need<'k>(&self, keys: impl Iterator<Item = &'k Bytes>, view: &mut Overlay<'_>) -> Result<(), Left> {
+    fn need<'k>(
+        &self,
+        command: &Command,
+        keys: impl Iterator<Item = &'k Bytes>,
+        view: &mut Overlay<'_>,
+    ) -> Result<(), Left> {
         let mut known = self.known.borrow_mut();
         let Some(known) = known.as_mut() else {
             return Ok(());
@@ -143,7 +148,7 @@ impl RunContext<'_> {
         if keys.is_empty() {
             return Ok(());
         }
-        let held = self.outside.values(&keys).ok_or(Left::Unread)?;
+        let held = self.outside.values(command, &keys).ok_or(Left::Unread)?;
         for (key, held) in keys.into_iter().zip(held) {
             view.hold(&key, held);
             known.insert(key);

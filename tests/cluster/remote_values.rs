@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::base::GroupId;
 use quorate::machine::commands::{Across, Tag, parse};
 use quorate::machine::{Command, Touches};
 use quorate::testing::Cluster;
@@ -329,6 +330,34 @@ fn consecutive_scripts_go_on_with_a_copy_and_still_see_the_writes_of_others() {
         call(&mut other, &format!("RPUSH {list} y"));
         length += 1;
     }
+}
+
+#[test]
+fn keys_that_a_script_keeps_missing_are_taken_for_absent_and_still_seen_if_they_exist() {
+    let cluster = spread();
+    let mut client = open(cluster.addrs()[0]);
+    let (ring, placement) = (cluster.config().ring(), cluster.config().placement());
+    let is_remote = |key: &String| !placement[&GroupId::Shard(ring.shard_of(key.as_bytes()))].contains(&1);
+    let mut round = 0;
+    eventually(
+        "a wrong guess makes a script run again",
+        Duration::from_secs(60),
+        || {
+            for exists in [0; 20].into_iter().chain([1]) {
+                round += 1;
+                if exists == 1 {
+                    let key = (1..=20).map(|n| format!("job:{round}:{n}")).find(is_remote)?;
+                    call(&mut client, &format!("SET {key} 1"));
+                }
+                let script = format!(
+                    "local n = 0 for i = 1, 20 do n = n + redis.call('exists', 'job:{round}:' .. i) end return n"
+                );
+                assert_eq!(eval(&mut client, &script), Reply::Int(exists));
+            }
+            let info = call(&mut client, "INFO quorate").text().expect("a text");
+            (!info.contains("rerun=0")).then_some(())
+        },
+    );
 }
 
 #[test]

@@ -19,6 +19,7 @@ use crate::data_plane::executor::batches::crowding::Crowding;
 use crate::data_plane::executor::batches::forward::Forwarder;
 use crate::data_plane::executor::batches::schedule::Batches;
 use crate::data_plane::executor::batches::timing::Timing;
+use crate::data_plane::executor::computed::absences::Absences;
 use crate::data_plane::executor::computed::fetcher::Fetcher;
 use crate::data_plane::executor::computed::functions::Functions;
 use crate::data_plane::executor::computed::runner::Runner;
@@ -248,6 +249,7 @@ fn computing(wiring: &Wiring<'_>, basics: &Basics) -> Computing {
         time: Arc::clone(&basics.time),
         fetcher: Arc::clone(&fetcher),
         copies: Copies::default(),
+        absences: Absences::default(),
         server_commands: OnceLock::new(),
     });
     let runner = Arc::new(Runner {

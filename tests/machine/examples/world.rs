@@ -357,7 +357,7 @@ fn replies(response: Response) -> Vec<Reply> {
 
 impl Outside for World {
     /// A script shares the values of its node's replica. Those of other shards arrive in a message.
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
+    fn values(&self, _: &Command, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
         let read = Read::Values {
             keys: keys.to_vec(),
             most: u64::MAX,

@@ -1,5 +1,6 @@
 //! Jobs that run outside the log, on values that were read before. Their results count only once `batches/` has committed them.
 
+pub(crate) mod absences;
 mod dispatch;
 pub(crate) mod fetcher;
 pub(crate) mod functions;

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::absences::Guess;
 use super::fetcher::Fetcher;
 use super::task::TaskRun;
 use super::values::{SMALL_BYTES, Values};
@@ -113,6 +114,8 @@ pub(crate) struct Results {
     pub touched: Terms,
     /// The keys as a batch has left them. Empty for a transaction that runs alone.
     pub used: Used,
+    /// The keys that the run has taken for absent.
+    pub guesses: Vec<Guess>,
     /// What a batch has spent on round trips for each remote key.
     pub spent: BTreeMap<Bytes, usize>,
     /// See [`Peaks`].
@@ -273,6 +276,7 @@ impl Run {
                 expiry_of_all.or(values.next_expiry()),
             );
             Results {
+                guesses: values.guesses.take().unwrap_or_default(),
                 spent: if self.shared {
                     values.take_spent()
                 } else {

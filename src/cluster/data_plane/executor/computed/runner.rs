@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::absences::Guess;
 use super::fetcher::{Fetcher, Fresh, Large, READ};
 use super::functions::Functions;
 use super::run::{Done, Results, Run, Task};
@@ -94,13 +95,33 @@ impl Runner {
         // After a conflict, a further run does count as waiting: it would overwrite what was written meanwhile.
         let _working = matches!(batch, [one] if one.job.conflicts == 0).then(|| context.callers.begin_work());
         let values = values?;
+        values.guesses.replace(is_shared.then(Vec::new));
         let copies = values.copies.clone();
         let mut results = run
             .perform(context, &self.scripts, &self.fetcher, values, whole)
             .await?;
+        if !results.guesses.is_empty() {
+            results.is_outdated |= Box::pin(self.has_guessed_wrong(context, &results.guesses, large)).await?;
+        }
         self.complete(&mut results.commands, &copies).await?;
         results.copies = Some(copies);
         Ok(results)
+    }
+
+    /// The commit would fail too, but at the cost of log entries, and without telling which pattern has misled.
+    async fn has_guessed_wrong(&self, context: &Context, guesses: &[Guess], large: Large) -> Result<bool> {
+        let keys: Vec<Bytes> = guesses.iter().map(|(key, _)| key.clone()).collect();
+        let found = self
+            .fetcher
+            .fetch_current(context, &keys, large, Instant::now() + READ)
+            .await?;
+        let exists = |(key, _): &&Guess| found.get(key).is_some_and(|(held, _)| held.is_some());
+        let mut is_wrong = false;
+        for (_, pattern) in guesses.iter().filter(exists) {
+            self.surroundings.absences.note(*pattern, false);
+            is_wrong = true;
+        }
+        Ok(is_wrong)
     }
 
     /// References for a transaction that may begin a script until `deadline`, and commit after that.

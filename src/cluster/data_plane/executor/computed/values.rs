@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use super::absences::{Absences, Guess, pattern_of};
 use super::dispatch::Dispatch;
 use super::fetcher::{ByKey, Fetched, Fetcher, Fresh, Large};
 use super::rehearsal::{Question, Rehearsals};
@@ -23,7 +24,7 @@ use crate::data_plane::remote::references::{self, Answer};
 use crate::rpc::remote::RemoteRequest;
 use crate::rpc::router::Router;
 use quorate_base::slot::SLOTS;
-use quorate_base::{Micros, Millis, Mutant, Reply, Result, mutant};
+use quorate_base::{GroupId, Micros, Millis, Mutant, Reply, Result, mutant};
 use quorate_host::{BoxFuture, is_simulated};
 use quorate_machine::overlay::Overlay;
 use quorate_machine::{ChannelMessage, Command, Condition, KeyContent, as_of, is_remote, soonest};
@@ -44,6 +45,7 @@ pub(crate) struct Surroundings {
     pub time: Arc<ClusterTime>,
     pub fetcher: Arc<Fetcher>,
     pub copies: Copies,
+    pub absences: Absences,
     /// Set when the node begins to serve clients.
     pub server_commands: OnceLock<AskServer>,
 }
@@ -70,6 +72,8 @@ pub(crate) struct Values {
     pub read: Arc<ReadSet>,
     /// Keys that were not read before the run.
     found: RefCell<Vec<Bytes>>,
+    /// `None` unless keys at other nodes may be taken for absent (`absences.rs`).
+    pub guesses: RefCell<Option<Vec<Guess>>>,
     /// Whether the values of a key could not be read in time. No further leader is asked then.
     failed: Cell<bool>,
     /// False if the run is in a thread that serves clients. It can't wait there, and must not get large values.
@@ -145,6 +149,7 @@ impl Values {
             ready: RefCell::new(ready),
             read: Arc::default(),
             found: RefCell::default(),
+            guesses: RefCell::default(),
             failed: Cell::default(),
             has_thread: true,
             is_heavy: Cell::default(),
@@ -368,12 +373,13 @@ impl Values {
     }
 
     /// Reads keys during the run, in the thread of the script. `None`: the run has to be repeated with the values of the keys.
-    fn read_now(&self, keys: &[Bytes]) -> Option<()> {
+    fn read_now(&self, command: &Command, keys: &[Bytes]) -> Option<()> {
         if self.are_given {
             return None;
         }
         let mut ready = self.ready.borrow_mut();
-        let rest = self.around.fetcher.fetch_here(keys, Fresh::Found, &mut ready);
+        let mut rest = self.around.fetcher.fetch_here(keys, Fresh::Found, &mut ready);
+        rest.retain(|(shard, keys)| !self.guess_absent(command, *shard, keys, &mut ready));
         if rest.is_empty() {
             return Some(());
         }
@@ -387,16 +393,45 @@ impl Values {
             .update(|failed| failed || !self.may_wait() || self.runtime.block_on(read).is_err());
         (!self.failed.get()).then_some(())
     }
+
+    /// Adds these keys of a shard to `ready` as absent, if that is likely and saves a round trip. Returns whether it has.
+    fn guess_absent(&self, command: &Command, shard: u16, keys: &[Bytes], ready: &mut ByKey) -> bool {
+        let Surroundings { router, absences, .. } = &*self.around;
+        let is_likely = |key: &Bytes| absences.is_likely(pattern_of(command, key));
+        // A replica lacks only the keys that are locked, and those probably exist.
+        let pays = || !router.has_replica(GroupId::Shard(shard)) && keys.iter().all(is_likely);
+        let mut guesses = self.guesses.borrow_mut();
+        let Some(guesses) = guesses.as_mut().filter(|_| pays()) else {
+            return false;
+        };
+        for key in keys {
+            guesses.push((key.clone(), pattern_of(command, key)));
+            let absent = Condition::Key {
+                key: key.clone(),
+                version: 0,
+            };
+            ready.insert(key.clone(), (None, absent));
+        }
+        true
+    }
 }
 
 impl Outside for Values {
-    fn values(&self, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
+    fn values(&self, command: &Command, keys: &[Bytes]) -> Option<Vec<KeyContent>> {
         let is_missing = |key: &&Bytes| !self.ready.borrow().contains_key(*key);
         let mut found = self.found.borrow_mut();
         let before = found.len();
         found.extend(keys.iter().filter(is_missing).cloned());
         if let missing @ [_, ..] = &found[before..] {
-            self.read_now(missing)?;
+            self.read_now(command, missing)?;
+            for key in missing {
+                let is_absent = self
+                    .ready
+                    .borrow()
+                    .get(key)
+                    .is_some_and(|(held, _)| held.is_none());
+                self.around.absences.note(pattern_of(command, key), is_absent);
+            }
             if self.may_be_later(missing) || self.needs_other_time(missing) {
                 // The next run reads them before it looks at the time.
                 return None;
