@@ -73,8 +73,8 @@ hunts! {
         replaced_logins_forgotten: 0, "a revoked password is back";
     }
     OF_REMOTE_VALUES {
-        remote_writes_unseen: 0, CYCLE;
-        kept_copy_unchecked: 0, CYCLE;
+        remote_writes_unseen: 0, "a number was given twice" | CYCLE;
+        kept_copy_unchecked: 4, "a number was given twice" | "the feed has a wrong entry" | CYCLE;
     }
     OF_EMPTIED {
         emptied_node_takes_any_term: 0, "a lost write";

@@ -32,6 +32,7 @@ mod closing;
 mod comparing;
 mod connections;
 mod contention;
+mod copying;
 mod credentials;
 mod crowding;
 mod deciding;

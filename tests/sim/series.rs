@@ -72,7 +72,8 @@ series! {
     OF_REMOTE_VALUES: transactions_stay_consistent_on_remote_values {
         seeds: 6,
         draw: Profile::draw_remote,
-        events: ["COPIED_VALUE_BYTES_MAX", "scripts committed", "interactive transactions", "runs with faults"],
+        events: ["COPIED_VALUE_BYTES_MAX", "scripts committed", "scripts on long counters",
+            "interactive transactions", "runs with faults"],
     }
     /// Runs in which the cluster's members change. These seeds have each scenario.
     OF_MEMBERS: clusters_stay_consistent_while_their_members_change {

@@ -19,6 +19,7 @@ use rand::RngExt;
 use rand::rngs::SmallRng;
 use test_support::bounds::{self, Tiny};
 
+use crate::copying::Counted;
 use crate::filling;
 use crate::observers::Observer;
 use crate::profile::{Profile, Scenario, config, draw_reads};
@@ -170,6 +171,14 @@ impl World<'_> {
         }
         if self.profile.remote_values {
             behaviours.iter_mut().for_each(Behaviour::add_computed);
+            let counted = Counted::default();
+            for (id, in_all) in [(400, true), (401, false)] {
+                workers.push(
+                    self.swarm_worker(id)
+                        .count_in_long_strings(in_all, counted.clone())
+                        .boxed_local(),
+                );
+            }
         }
         for (id, behaviour) in (1..).zip(behaviours) {
             self.tell(&format!("client {id}: {behaviour:?}"));
