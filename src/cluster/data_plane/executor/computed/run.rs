@@ -278,7 +278,7 @@ impl Run {
             Results {
                 guesses: values.guesses.take().unwrap_or_default(),
                 spent: if self.shared {
-                    values.take_spent()
+                    values.spent.take()
                 } else {
                     BTreeMap::new()
                 },

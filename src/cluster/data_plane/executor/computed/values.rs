@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::absences::{Absences, Guess, pattern_of};
+use super::absences::{Absences, Guess};
 use super::dispatch::Dispatch;
 use super::fetcher::{ByKey, Fetched, Fetcher, Fresh, Large};
 use super::rehearsal::{Question, Rehearsals};
@@ -91,7 +91,7 @@ pub(crate) struct Values {
     has_references: Cell<bool>,
     pub copies: Copies,
     /// See [`Dispatch::spent`].
-    spent: RefCell<BTreeMap<Bytes, usize>>,
+    pub spent: RefCell<BTreeMap<Bytes, usize>>,
     /// Set once the run is rehearsed. Its time stays the same from then on.
     rehearsals: Option<Arc<Rehearsals>>,
 }
@@ -308,11 +308,6 @@ impl Values {
         self.around.planner.ring()
     }
 
-    /// See [`Dispatch::spent`].
-    pub(super) fn take_spent(&self) -> BTreeMap<Bytes, usize> {
-        self.spent.take()
-    }
-
     /// The keys that were found since the last call.
     pub(crate) fn take_found(&self) -> Vec<Bytes> {
         self.found.take()
@@ -379,7 +374,14 @@ impl Values {
         }
         let mut ready = self.ready.borrow_mut();
         let mut rest = self.around.fetcher.fetch_here(keys, Fresh::Found, &mut ready);
-        rest.retain(|(shard, keys)| !self.guess_absent(command, *shard, keys, &mut ready));
+        if let Some(guesses) = &mut *self.guesses.borrow_mut() {
+            // A replica lacks only the keys that are locked, and those probably exist.
+            let is_here = |shard| self.around.router.has_replica(GroupId::Shard(shard));
+            let absences = &self.around.absences;
+            rest.retain(|(shard, keys)| {
+                is_here(*shard) || !absences.guess(command, keys, guesses, &mut ready)
+            });
+        }
         if rest.is_empty() {
             return Some(());
         }
@@ -393,27 +395,6 @@ impl Values {
             .update(|failed| failed || !self.may_wait() || self.runtime.block_on(read).is_err());
         (!self.failed.get()).then_some(())
     }
-
-    /// Adds these keys of a shard to `ready` as absent, if that is likely and saves a round trip. Returns whether it has.
-    fn guess_absent(&self, command: &Command, shard: u16, keys: &[Bytes], ready: &mut ByKey) -> bool {
-        let Surroundings { router, absences, .. } = &*self.around;
-        let is_likely = |key: &Bytes| absences.is_likely(pattern_of(command, key));
-        // A replica lacks only the keys that are locked, and those probably exist.
-        let pays = || !router.has_replica(GroupId::Shard(shard)) && keys.iter().all(is_likely);
-        let mut guesses = self.guesses.borrow_mut();
-        let Some(guesses) = guesses.as_mut().filter(|_| pays()) else {
-            return false;
-        };
-        for key in keys {
-            guesses.push((key.clone(), pattern_of(command, key)));
-            let absent = Condition::Key {
-                key: key.clone(),
-                version: 0,
-            };
-            ready.insert(key.clone(), (None, absent));
-        }
-        true
-    }
 }
 
 impl Outside for Values {
@@ -424,14 +405,7 @@ impl Outside for Values {
         found.extend(keys.iter().filter(is_missing).cloned());
         if let missing @ [_, ..] = &found[before..] {
             self.read_now(command, missing)?;
-            for key in missing {
-                let is_absent = self
-                    .ready
-                    .borrow()
-                    .get(key)
-                    .is_some_and(|(held, _)| held.is_none());
-                self.around.absences.note(pattern_of(command, key), is_absent);
-            }
+            self.around.absences.learn(command, missing, &self.ready.borrow());
             if self.may_be_later(missing) || self.needs_other_time(missing) {
                 // The next run reads them before it looks at the time.
                 return None;
