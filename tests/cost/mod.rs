@@ -4,11 +4,16 @@
 //! Timers can only add to the counts, so the best round counts. Their clock stands still while the nodes work, or a busy machine would have
 //! dozens of them in each round.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "its time limits can't use the clock that it stops"
+)]
+
 use std::cell::Cell;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -140,7 +145,7 @@ fn check(nodes: u16, clients: usize, set: Cost, get: Cost) {
         runtime: runtime.build().expect("a runtime"),
         ticks: Arc::default(),
     };
-    let ((_running, ended), ticks) = (channel::<()>(), Arc::clone(&driven.ticks));
+    let ((_running, ended), ticks) = (sync_channel::<()>(0), Arc::clone(&driven.ticks));
     // A blocking task also keeps tokio from advancing the clock by itself.
     driven.runtime.spawn_blocking(move || {
         while ended.recv_timeout(TICK) == Err(RecvTimeoutError::Timeout) {
