@@ -327,8 +327,8 @@ fn consecutive_scripts_go_on_with_a_copy_and_still_see_the_writes_of_others() {
                 bytes.min().filter(|bytes| *bytes < FEW_BYTES)
             },
         );
-        call(&mut other, &format!("RPUSH {list} y"));
-        length += 1;
+        call(&mut other, &format!("RPUSH {list} y z"));
+        length += 2;
     }
 }
 
