@@ -195,11 +195,7 @@ fn basics(wiring: &Wiring<'_>) -> Basics {
             Arc::clone(&reader),
             Arc::clone(&key_turns),
         )),
-        crowding: Arc::new(Crowding {
-            turns: Arc::clone(&key_turns),
-            busy_until: tokio::time::Instant::now().into(),
-            debt: 0.into(),
-        }),
+        crowding: Arc::new(Crowding::new(Arc::clone(&key_turns))),
         key_turns,
         planner,
         time,

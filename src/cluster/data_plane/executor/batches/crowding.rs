@@ -22,12 +22,20 @@ const LOSS_DEBT: usize = 8;
 const DEBT_MAX: usize = 1024;
 
 pub(crate) struct Crowding {
-    pub turns: Arc<KeyTurns>,
-    pub busy_until: Mutex<Instant>,
-    pub debt: Mutex<usize>,
+    turns: Arc<KeyTurns>,
+    busy_until: Mutex<Instant>,
+    debt: Mutex<usize>,
 }
 
 impl Crowding {
+    pub(crate) fn new(turns: Arc<KeyTurns>) -> Crowding {
+        Crowding {
+            turns,
+            busy_until: Instant::now().into(),
+            debt: 0.into(),
+        }
+    }
+
     pub(super) fn is_crowded(&self) -> bool {
         self.turns.disputes.is_disputed(CROWDED)
     }
