@@ -365,6 +365,29 @@ fn transfers_of_a_crowded_cluster_share_one_home() {
 }
 
 #[test]
+fn the_home_of_several_shards_is_the_leader_with_the_most_replicas() {
+    let nodes = Nodes::start(|text| text.replace("replication = 3", "replication = 1"));
+    let (placement, keys) = (nodes.config.placement(), nodes.key_per_shard("key"));
+    let node_of = |shard: u16| placement[&GroupId::Shard(shard)][0];
+    // Four shards are on three nodes, so one of them has two.
+    let of_fullest = (0..4).rfind(|&last| (0..last).any(|other| node_of(other) == node_of(last)));
+    let of_fullest = of_fullest.expect("a node has two shards");
+    let lower = (0..of_fullest).find(|&shard| node_of(shard) != node_of(of_fullest));
+    let lower = lower.expect("another node has a lower shard");
+    let request = [
+        "EVAL",
+        COUNT,
+        "2",
+        &keys[usize::from(lower)],
+        &keys[usize::from(of_fullest)],
+    ];
+    for (node, forwarded) in [(node_of(lower), 1), (node_of(of_fullest), 0)] {
+        assert!(matches!(call(&mut nodes.client(node), &request), Reply::Int(_)));
+        assert_eq!(sent_home(&nodes, node, "committed"), forwarded, "at node {node}");
+    }
+}
+
+#[test]
 fn a_flush_in_a_forwarded_script_is_audited_by_its_gateway() {
     let nodes = Nodes::start(|text| text);
     let (guest, _) = guest_and_others(&nodes, "n");

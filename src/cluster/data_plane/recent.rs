@@ -24,15 +24,15 @@ use quorate_txn::Stamped;
 /// How long a value is kept. By then the replicas have it.
 const LASTS: Duration = Duration::from_millis(100);
 
-/// The largest remote value that is copied for the sake of later batches: 8 MiB.
+/// The largest remote value that is copied for the sake of later batches: 16 MiB. That takes about half of the time that a batch gives a job.
 pub(crate) fn kept_copy_bytes_max() -> usize {
-    256 * COPIED_VALUE_BYTES_MAX.get()
+    512 * COPIED_VALUE_BYTES_MAX.get()
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Recent {
     keys: Mutex<KeyTable<Bytes, (Stamped, Instant)>>,
-    /// What the last batches have spent on round trips for remote keys.
+    /// The keys whose values were remote just now, with what the last batches have spent on round trips for them.
     spent: Mutex<KeyTable<Bytes, (usize, Instant)>>,
 }
 
@@ -82,6 +82,15 @@ impl Recent {
     pub(crate) fn doubt<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) {
         let is_small = |key: &&Bytes| self.get(key).is_some_and(|stamped| large_bytes(&stamped) == 0);
         self.forget(Vec::from_iter(keys.filter(is_small)).into_iter());
+    }
+
+    pub(crate) fn was_remote(&self, key: &[u8]) -> bool {
+        self.spent.lock().contains_key(key)
+    }
+
+    pub(crate) fn note_remote(&self, key: &Bytes) {
+        let until = Instant::now() + LASTS;
+        self.spent.lock().entry(key.clone()).or_insert((0, until)).1 = until;
     }
 
     pub(crate) fn spent_on(&self, key: &[u8]) -> usize {

@@ -1,5 +1,5 @@
-//! Forwards a computed job that writes to its *home*, the leader of the first of its shards. There it finds its values, and shares batches
-//! with the jobs of all gateways instead of making them fail. The first shard, since jobs on the same few keys then mostly have the same
+//! Forwards a computed job that writes to its *home*, the leader of one of its shards. There it finds its values, and shares batches with
+//! the jobs of all gateways instead of making them fail. All gateways rank the shards alike, so jobs on the same few keys mostly have the same
 //! home. Two exceptions follow the load (`crowding.rs`):
 //!
 //! - A busy gateway runs small scripts on its own replica. Otherwise one node would run the Lua of all gateways.
@@ -10,11 +10,13 @@
 //!
 //! No result depends on where a job runs, since the conditions of its commit decide. So whatever the home can't do, it returns.
 
+use std::cmp::Reverse;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use smallvec::SmallVec;
 use tokio::time::{Instant, sleep};
 
 use super::crowding::Crowding;
@@ -150,12 +152,32 @@ impl Forwarder {
             shards().find(|&shard| !is_here(shard))?
         } else {
             // Without keys, nothing tells which of several shards a script needs.
-            shards().min().or((ring.shards() == 1).then_some(0))?
+            self.best_of(shards()).or((ring.shards() == 1).then_some(0))?
         };
         let is_gathered = is_crowded && !only_reads && self.can_gather(&job.keys, shards());
         let shard = if is_gathered { 0 } else { used };
         let node = self.router.leader(GroupId::Shard(shard));
         (node != self.router.me() && may_leave(&job.request)).then_some(Home { node, shard, used })
+    }
+
+    /// The shard whose leader has replicas of the most shards, and so needs the fewest round trips. Among equals, the lowest one.
+    fn best_of(&self, shards: impl Iterator<Item = u16>) -> Option<u16> {
+        let mut shards: SmallVec<u16, 16> = shards.collect();
+        shards.sort_unstable();
+        shards.dedup();
+        if shards.len() < 2 {
+            return shards.pop();
+        }
+        let map = self.router.map().get();
+        let replicas_at = |node: NodeId| {
+            let is_there = |(group, nodes): &(&GroupId, &Vec<NodeId>)| {
+                matches!(group, GroupId::Shard(_)) && nodes.contains(&node)
+            };
+            map.groups.iter().filter(is_there).count()
+        };
+        shards
+            .into_iter()
+            .min_by_key(|&shard| Reverse(replicas_at(self.router.leader(GroupId::Shard(shard)))))
     }
 
     /// Whether the leader of shard 0 suits a job on these keys. Those of one slot have a home together anyway.

@@ -228,6 +228,8 @@ impl Fetcher {
         };
         let mut seen = match (self.router.follower(group), lasts) {
             (Some(_), _) => read(SMALL_VALUES_BYTES).await?,
+            // It would most likely be the answer.
+            (None, Some(_)) if keys.iter().any(|key| self.recent.was_remote(key)) => Seen::TooMuch(0),
             // Many small values shouldn't take a second round trip.
             (None, Some(_)) => read((COPIED_VALUE_BYTES_MAX.get() * keys.len().div_ceil(32)) as u64).await?,
             (None, None) => read(REPLIES_BYTES_MAX as u64).await?,
@@ -242,6 +244,11 @@ impl Fetcher {
         match (&seen, lasts) {
             (Seen::TooMuch(_), Some(lasts)) => {
                 seen = Box::pin(references::pin(&self.router, group, keys, lasts, deadline)).await?;
+                if let Seen::Values { held, .. } = &seen {
+                    for (key, _) in keys.iter().zip(held).filter(|(_, held)| is_remote(held)) {
+                        self.recent.note_remote(key);
+                    }
+                }
             }
             (Seen::TooMuch(_), None) if here.is_some() => seen = read(REPLIES_BYTES_MAX as u64).await?,
             _ => {}
