@@ -202,6 +202,9 @@ fn a_script_has_its_clients_database_and_rights_at_the_home() {
     let copy =
         "redis.call('set', ARGV[1], redis.call('get', KEYS[1]) or 0) return redis.call('get', ARGV[1])";
     counting(counters.collect(), &["n"], || {
+        eventually("the first script has counted", TIMEOUT, || {
+            call(&mut admin, &["GET", "n"]).number()
+        });
         let allowed = ["EVAL", copy, "1", "n", "own:copy"];
         let copied = through_home(&nodes, (guest, &mut app), &allowed, "committed");
         assert!(copied.number().is_some_and(|n| n > 0), "{copied:?}");
