@@ -39,6 +39,12 @@ pub struct ProxyOptions {
     /// Memory for requests and replies. Beyond it, a connection that needs more than 2 MiB gets errors and is closed.
     #[arg(long, default_value = "512mb", value_name = "BYTES", value_parser = super::parse_size)]
     max_buffers: u64,
+    /// The zone of this machine, as in the nodes' config. Reads then go to a replica in this zone, if there is one.
+    #[arg(long, env = "QUORATE_PROXY_ZONE", value_name = "NAME")]
+    zone: Option<String>,
+    /// The most cores to use [default: half of this machine's, at most 8].
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=256))]
+    threads: Option<u16>,
     #[command(flatten)]
     nodes: AddressOptions,
 }
@@ -61,7 +67,12 @@ pub fn run(options: &ProxyOptions) -> Exit {
         Some(tls) => tls.clone(),
         None => Arc::new(Tcp),
     };
+    // The application beside the proxy needs cores too.
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = options.threads.map_or((cores / 2).clamp(1, 8), usize::from);
     let options = Options {
+        links: threads.div_ceil(2),
+        zone: options.zone.clone().filter(|zone| !zone.is_empty()),
         listen: options.listen.clone(),
         metrics: options.metrics.clone(),
         nodes,
@@ -71,7 +82,14 @@ pub fn run(options: &ProxyOptions) -> Exit {
         buffers_max: usize::try_from(options.max_buffers).unwrap_or(usize::MAX),
     };
     ignore_hangups()?;
-    let runtime = super::runtime()?;
+    let runtime = match threads {
+        1 => super::runtime()?,
+        // Threads without work sleep.
+        _ => tokio::runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
+            .enable_all()
+            .build()?,
+    };
     if let Some(tls) = tls {
         runtime.spawn(keep_fresh(tls, system_clock()));
     }

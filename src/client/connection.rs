@@ -281,7 +281,7 @@ pub(super) mod tests {
                     node.write_all(b"+PONG\r\n").await?;
                     node.read_to_end(&mut Vec::new()).await
                 });
-                Ok(Stream::Simulated(Box::new(ours)))
+                Ok(Stream::Boxed(Box::new(ours)))
             })
         }
     }
@@ -298,7 +298,7 @@ pub(super) mod tests {
     #[tokio::test]
     async fn an_error_before_the_end_of_a_connection_is_the_answer() {
         let (ours, mut node) = tokio::io::duplex(1 << 10);
-        let mut connection = Connection::over(Stream::Simulated(Box::new(ours)));
+        let mut connection = Connection::over(Stream::Boxed(Box::new(ours)));
         node.write_all(b"-NOPERM no\r\n").await.expect("replies");
         node.shutdown().await.expect("closes");
         let (first, second) = (Request::read("PING"), Request::read("PING"));
@@ -310,7 +310,7 @@ pub(super) mod tests {
     #[tokio::test]
     async fn an_idle_connection_shows_that_its_node_has_closed_it() {
         let (ours, node) = tokio::io::duplex(1 << 10);
-        let mut connection = Connection::over(Stream::Simulated(Box::new(ours)));
+        let mut connection = Connection::over(Stream::Boxed(Box::new(ours)));
         assert!(connection.is_open());
         drop(node);
         assert!(!connection.is_open());

@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::decode::Decoder;
 use super::{Request, Value};
-use quorate_host::Stream;
+use quorate_host::{Duplex, Stream};
 
 /// Hexadecimal digits of a cluster's id.
 const ID_DIGITS: usize = 32;
@@ -120,14 +120,34 @@ impl Identity {
         self.id.lock().clone()
     }
 
+    /// Turns a new connection into a link with lanes. Each of those has to be greeted with [`Identity::resumable`].
+    ///
+    /// # Errors
+    /// The node can't be used on this connection.
+    pub async fn ask_for_lanes(stream: &mut Stream) -> io::Result<()> {
+        match ask(stream, Request::read("HELLO").arg(("RESUMABLE", "LANES"))).await {
+            Ok(Some(_)) => Ok(()),
+            Ok(None) => Err(io::Error::other("it is no node of Quorate 0.5 or later")),
+            Err(error) if error.to_string().starts_with("ERR syntax") => Err(io::Error::other(
+                "it runs Quorate 0.4: upgrade the nodes before their proxies",
+            )),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Greets a node as a proxy that applications reach at `proxy`, and returns the cluster's id. A cluster that has replaced the one that
     /// was meant takes its place, but only at a given address (`docs/resumable.md`).
     ///
     /// # Errors
     /// The node can't be used on this connection.
-    pub async fn resumable(&self, address: &str, stream: &mut Stream, proxy: &str) -> io::Result<String> {
+    pub async fn resumable(
+        &self,
+        address: &str,
+        stream: &mut impl Duplex,
+        proxy: &str,
+    ) -> io::Result<String> {
         let found = ask(stream, Request::read("HELLO").arg(("RESUMABLE", "PROXY", proxy))).await?;
-        let found = found.ok_or_else(|| io::Error::other("it is no node of Quorate 0.4 or later"))?;
+        let found = found.ok_or_else(|| io::Error::other("it takes no resumable connections"))?;
         let Some(meant) = self.other_than(&found).filter(|_| self.is_given(address)) else {
             return self.compare(&found).map(|()| found);
         };
@@ -239,7 +259,7 @@ fn foreign(found: &str, meant: &str) -> String {
 }
 
 /// Fails unless the cluster `found` says, on a resumable connection, that it has replaced `meant`.
-async fn require_successor(stream: &mut Stream, found: &str, meant: &str) -> io::Result<()> {
+async fn require_successor(stream: &mut impl Duplex, found: &str, meant: &str) -> io::Result<()> {
     match ask(stream, Request::read("REPLACES").arg(meant)).await {
         Ok(Some(_)) => Ok(()),
         _ => Err(io::Error::other(format!(
@@ -255,7 +275,7 @@ fn replace(meant: &mut String, successor: String) {
 }
 
 /// The text of the reply to a request. `None`: the server declines to answer.
-async fn ask(stream: &mut Stream, request: Request) -> io::Result<Option<String>> {
+async fn ask(stream: &mut impl Duplex, request: Request) -> io::Result<Option<String>> {
     let (mut out, mut input, mut decoder) =
         (Vec::new(), BytesMut::with_capacity(1 << 10), Decoder::default());
     request.encode(&mut out);

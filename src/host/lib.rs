@@ -34,6 +34,8 @@ pub mod files;
 #[cfg(feature = "server")]
 mod freeing;
 #[cfg(feature = "server")]
+pub mod lanes;
+#[cfg(feature = "server")]
 mod memory;
 #[cfg(feature = "server")]
 mod names;

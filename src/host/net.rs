@@ -153,7 +153,7 @@ impl Listener {
             }
             Listener::Simulated(listener) => {
                 let (stream, from) = listener.accept().await?;
-                Ok((Stream::Simulated(stream), from))
+                Ok((Stream::Boxed(stream), from))
             }
             #[cfg(feature = "server")]
             Listener::Guarded(door) => door.accept().await,
@@ -166,21 +166,22 @@ pub enum Stream {
     Tcp(TcpStream),
     /// TLS over another connection.
     Tls(Box<TlsStream>),
-    Simulated(Box<dyn Duplex>),
+    /// A lane of a link, or a connection in a simulation.
+    Boxed(Box<dyn Duplex>),
 }
 
 /// The reading half of a connection.
 pub enum ReadHalf {
     Tcp(tcp::OwnedReadHalf),
     Tls(tokio::io::ReadHalf<Box<TlsStream>>),
-    Simulated(tokio::io::ReadHalf<Box<dyn Duplex>>),
+    Boxed(tokio::io::ReadHalf<Box<dyn Duplex>>),
 }
 
 /// The writing half of a connection.
 pub enum WriteHalf {
     Tcp(tcp::OwnedWriteHalf),
     Tls(tokio::io::WriteHalf<Box<TlsStream>>),
-    Simulated(tokio::io::WriteHalf<Box<dyn Duplex>>),
+    Boxed(tokio::io::WriteHalf<Box<dyn Duplex>>),
 }
 
 impl Stream {
@@ -190,7 +191,7 @@ impl Stream {
         match self {
             Stream::Tcp(stream) => Some(stream.as_raw_fd()),
             Stream::Tls(stream) => stream.below().descriptor(),
-            Stream::Simulated(_) => None,
+            Stream::Boxed(_) => None,
         }
     }
 
@@ -199,7 +200,7 @@ impl Stream {
     pub fn may_have_input(&self) -> bool {
         match self {
             Stream::Tcp(stream) => stream.try_io(tokio::io::Interest::READABLE, || Ok(())).is_ok(),
-            Stream::Tls(_) | Stream::Simulated(_) => true,
+            Stream::Tls(_) | Stream::Boxed(_) => true,
         }
     }
 
@@ -211,7 +212,7 @@ impl Stream {
         match self {
             Stream::Tcp(stream) => keep_alive(stream, after),
             Stream::Tls(stream) => stream.below().keep_alive(after),
-            Stream::Simulated(_) => Ok(()),
+            Stream::Boxed(_) => Ok(()),
         }
     }
 
@@ -227,7 +228,7 @@ impl Stream {
     pub fn certified_name(&self) -> Option<String> {
         match self {
             Stream::Tls(stream) => stream.certified_name(),
-            Stream::Tcp(_) | Stream::Simulated(_) => None,
+            Stream::Tcp(_) | Stream::Boxed(_) => None,
         }
     }
 
@@ -243,9 +244,9 @@ impl Stream {
                 let (read, write) = tokio::io::split(stream);
                 (ReadHalf::Tls(read), WriteHalf::Tls(write))
             }
-            Stream::Simulated(stream) => {
+            Stream::Boxed(stream) => {
                 let (read, write) = tokio::io::split(stream);
-                (ReadHalf::Simulated(read), WriteHalf::Simulated(write))
+                (ReadHalf::Boxed(read), WriteHalf::Boxed(write))
             }
         }
     }
@@ -264,7 +265,7 @@ macro_rules! reads {
                 match self.get_mut() {
                     Self::Tcp(stream) => Pin::new(stream).poll_read(cx, buf),
                     Self::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-                    Self::Simulated(stream) => Pin::new(stream).poll_read(cx, buf),
+                    Self::Boxed(stream) => Pin::new(stream).poll_read(cx, buf),
                 }
             }
         }
@@ -278,7 +279,7 @@ macro_rules! writes {
                 match self.get_mut() {
                     Self::Tcp(stream) => Pin::new(stream).poll_write(cx, buf),
                     Self::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
-                    Self::Simulated(stream) => Pin::new(stream).poll_write(cx, buf),
+                    Self::Boxed(stream) => Pin::new(stream).poll_write(cx, buf),
                 }
             }
 
@@ -286,7 +287,7 @@ macro_rules! writes {
                 match self.get_mut() {
                     Self::Tcp(stream) => Pin::new(stream).poll_flush(cx),
                     Self::Tls(stream) => Pin::new(stream).poll_flush(cx),
-                    Self::Simulated(stream) => Pin::new(stream).poll_flush(cx),
+                    Self::Boxed(stream) => Pin::new(stream).poll_flush(cx),
                 }
             }
 
@@ -294,7 +295,7 @@ macro_rules! writes {
                 match self.get_mut() {
                     Self::Tcp(stream) => Pin::new(stream).poll_shutdown(cx),
                     Self::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-                    Self::Simulated(stream) => Pin::new(stream).poll_shutdown(cx),
+                    Self::Boxed(stream) => Pin::new(stream).poll_shutdown(cx),
                 }
             }
         }

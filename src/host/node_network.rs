@@ -85,7 +85,7 @@ async fn peek(mut stream: Stream) -> io::Result<(Stream, u8)> {
     let first = stream.read_u8().await?;
     let (read, write) = tokio::io::split(stream);
     let whole = tokio::io::join(Cursor::new([first]).chain(read), write);
-    Ok((Stream::Simulated(Box::new(whole)), first))
+    Ok((Stream::Boxed(Box::new(whole)), first))
 }
 
 /// Tells a node that has proved nothing what it needs.

@@ -319,7 +319,7 @@ mod tests {
     /// What both sides say of each other.
     async fn meet(connecting: (&str, Prover), accepting: (&str, Prover)) -> [Result<(), String>; 2] {
         let (one, two) = tokio::io::duplex(1024);
-        let [mut one, mut two] = [one, two].map(|side| Stream::Simulated(Box::new(side)));
+        let [mut one, mut two] = [one, two].map(|side| Stream::Boxed(Box::new(side)));
         let connected = async move { secrets(connecting.0).connect(&mut one, connecting.1).await };
         let accepted = async move {
             let mut mark = [0; PROOF_MARK.len()];
@@ -368,7 +368,7 @@ mod tests {
             }
         };
         let asking = async move {
-            let mut stream = Stream::Simulated(Box::new(node_side));
+            let mut stream = Stream::Boxed(Box::new(node_side));
             secrets(OLD).connect(&mut stream, node(1, 7)).await
         };
         let (asked, ()) = tokio::join!(asking, reflecting);

@@ -8,6 +8,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use quorate_host::lanes::Lane;
+
 /// An empty buffer keeps its memory up to this size.
 const KEPT_BYTES: usize = 2 << 10;
 const READ_BYTES: usize = 64 << 10;
@@ -65,6 +67,11 @@ impl Buffer {
             self.add(read.filled());
             Poll::Ready(Ok(read.filled().len()))
         })
+    }
+
+    /// As [`Buffer::poll_fill`], from a lane.
+    pub(crate) fn poll_take(&mut self, lane: &mut Lane, cx: &Context<'_>) -> Poll<usize> {
+        lane.poll_take(cx, &mut self.bytes)
     }
 
     /// Removes what a socket takes. Returns whether that is anything.

@@ -1,25 +1,29 @@
 //! `quorate proxy`: speaks plain Redis to the applications on its machine, and the protocol of `docs/resumable.md` to the nodes.
 //!
 //! ```text
-//!  `listener` ─▶ `application` ◀─▶ `connection` ◀─▶ `session` ◀─▶ `link` ◀─▶ a node that `nodes` has chosen
-//!                                       └─ the application gives up ─▶ `unsettled`: later writes wait until a node has settled its step
+//!  `listener` ─▶ `application` ◀─▶ `connection` ◀─▶ `session` ◀─▶ `node_lane` ◀─▶ a shared link of a `place` ◀─▶ node
+//!                                       ├─ `nodes` chooses its home, and `routes` the node for each step; `watch` keeps both fresh
+//!                                       └─ the application gives up ─▶ `unsettled`: writes to its keys wait until its step is settled
 //! ```
 //!
-//! Each connection of an application is one session, with one task and one link. Bytes pass through unparsed. Only when a connection ends,
-//! or has to wait for one that has ended, does `requests` look at the names of its commands.
+//! Each connection of an application is one session with one task. Bytes pass through unparsed: `requests` looks only for the first key of a
+//! step, and at whole requests when a connection ends or may have to wait for one that has ended.
 
 #![warn(unreachable_pub)]
 
 mod application;
 mod buffer;
 mod connection;
-mod link;
 mod listener;
 mod metrics;
+mod node_lane;
 mod nodes;
+mod place;
 mod requests;
+mod routes;
 mod session;
 mod unsettled;
+mod watch;
 
 use std::io;
 use std::net::SocketAddr;
@@ -32,17 +36,21 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use connection::Visitors;
 pub use listener::Endpoint;
 use listener::Listener;
 use metrics::Metrics;
 use nodes::Nodes;
-use quorate_host::Network;
+use place::Dialler;
+use quorate_host::{Duplex, Network};
 use unsettled::Unsettled;
 
 /// Time for all connections to end when the proxy stops. Service managers wait for 30 s.
 const STOPPING: Duration = Duration::from_secs(25);
-/// Descriptors for listeners, probes and overlapping attempts.
-const SPARE_FILES: usize = 64;
+/// Time for the links to send the last messages after that.
+const CLOSING: Duration = Duration::from_secs(1);
+/// Descriptors for listeners, probes and links.
+const SPARE_FILES: usize = 512;
 
 pub struct Options {
     pub listen: Vec<Endpoint>,
@@ -51,6 +59,10 @@ pub struct Options {
     /// `host:port` of at least one node.
     pub nodes: Vec<String>,
     pub network: Arc<dyn Network>,
+    /// The number of links to each node.
+    pub links: usize,
+    /// Reads prefer the nodes in this zone.
+    pub zone: Option<String>,
     /// For how long a connection looks for a node that serves.
     pub deadline: Duration,
     pub connections_max: usize,
@@ -62,6 +74,7 @@ pub struct Options {
 struct Shared {
     nodes: Nodes,
     unsettled: Unsettled,
+    visitors: Visitors,
     metrics: Metrics,
     deadline: Duration,
     connections_max: usize,
@@ -69,6 +82,15 @@ struct Shared {
     /// A task for each connection, which also settles its last step.
     tasks: TaskTracker,
     stopping: CancellationToken,
+}
+
+impl Shared {
+    /// Serves a connection of an application, which has reached the proxy at this address.
+    fn adopt(self: &Arc<Self>, socket: Box<dyn Duplex>, proxy: &str) {
+        self.metrics.accepted.add(1);
+        self.tasks
+            .spawn(connection::serve(Arc::clone(self), socket, proxy.into()));
+    }
 }
 
 /// A proxy that has its ports.
@@ -99,9 +121,15 @@ impl Proxy {
             })?);
         }
         quorate_host::files::raise_limit();
-        let fit = (quorate_host::files::limit().saturating_sub(SPARE_FILES) / 2).max(1);
+        let files = quorate_host::files::limit();
+        let fit = files - SPARE_FILES.min(files / 4);
         let shared = Arc::new(Shared {
-            nodes: Nodes::new(options.network, &options.nodes),
+            nodes: Nodes::new(
+                Dialler::new(options.network, options.links),
+                &options.nodes,
+                options.zone,
+            ),
+            visitors: Visitors::default(),
             unsettled: Unsettled::default(),
             metrics: Metrics::default(),
             deadline: options.deadline,
@@ -128,6 +156,18 @@ impl Proxy {
         self.metrics.as_ref().map(TcpListener::local_addr)
     }
 
+    /// For a simulation: a function that has the proxy serve a connection.
+    pub fn adopter(&self) -> impl Fn(Box<dyn Duplex>) + use<> {
+        let shared = Arc::clone(&self.shared);
+        move |socket| shared.adopt(socket, "")
+    }
+
+    /// For a simulation: a function that reads the metric of this name.
+    pub fn routed_steps(&self) -> impl Fn() -> usize + use<> {
+        let shared = Arc::clone(&self.shared);
+        move || shared.metrics.visits.get()
+    }
+
     /// Serves until `stop` returns, and then until the connections have their replies.
     pub async fn serve(self, stop: impl Future<Output = ()>) {
         let (shared, mut accepting, mut others) = (self.shared, JoinSet::new(), JoinSet::new());
@@ -137,9 +177,7 @@ impl Proxy {
         if let Some(listener) = self.metrics {
             others.spawn(metrics::serve(listener, Arc::clone(&shared)));
         }
-        let probing = Arc::clone(&shared);
-        // So that a wrong address is in the log before an application waits for it.
-        others.spawn(async move { drop(probing.nodes.probe().await) });
+        others.spawn(watch::watch(Arc::clone(&shared)));
         stop.await;
         accepting.shutdown().await;
         shared.stopping.cancel();
@@ -149,6 +187,10 @@ impl Proxy {
                 "stopping with {} connections or abandoned steps unfinished",
                 shared.tasks.len()
             );
+        }
+        others.shutdown().await;
+        if timeout(CLOSING, shared.nodes.dialler.close()).await.is_err() {
+            tracing::debug!("stopping although a node has not closed its link");
         }
     }
 }

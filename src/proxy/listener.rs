@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, UnixListener, UnixStream, lookup_host};
 use tokio::time::sleep;
 
-use crate::{Shared, connection};
+use crate::Shared;
 use quorate_host::{Duplex, keep_alive, listen};
 
 /// Pause after `accept` has failed, as it does without a free descriptor.
@@ -175,19 +175,14 @@ impl Listener {
                     shared.metrics.rejected.add(1);
                     if shared.metrics.rejected.get().is_power_of_two() {
                         tracing::warn!(
-                            "refusing connections beyond {}: raise --max-connections, and the limit of open files to twice that",
+                            "refusing connections beyond {}: raise --max-connections, and the limit of open files beyond that",
                             shared.connections_max
                         );
                     }
                     // A new socket has room for this, and its client may have gone.
                     let _ = socket.write_all(b"-ERR max number of clients reached\r\n").await;
                 }
-                Ok((socket, proxy)) => {
-                    shared.metrics.accepted.add(1);
-                    shared
-                        .tasks
-                        .spawn(connection::serve(Arc::clone(&shared), socket, proxy.into()));
-                }
+                Ok((socket, proxy)) => shared.adopt(socket, &proxy),
                 Err(error) => {
                     tracing::warn!("cannot accept a connection at {}: {error}", self.endpoint);
                     sleep(AGAIN).await;

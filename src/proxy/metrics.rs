@@ -20,6 +20,10 @@ impl Counter {
         self.0.fetch_add(count, Ordering::Relaxed);
     }
 
+    pub(crate) fn set(&self, count: usize) {
+        self.0.store(count, Ordering::Relaxed);
+    }
+
     pub(crate) fn get(&self) -> usize {
         self.0.load(Ordering::Relaxed)
     }
@@ -68,62 +72,82 @@ pub(crate) struct Metrics {
     pub unknown: Counter,
     pub refused: Counter,
     pub abandoned: Counter,
+    pub visits: Counter,
+    pub given_nodes: Counter,
     pub buffer_bytes: Arc<Counter>,
 }
 
 fn render(shared: &Shared) -> String {
     let (all, mut page) = (&shared.metrics, Page::default());
-    let links = shared.nodes.links().into_iter();
+    let homes = shared.nodes.homes().into_iter();
     page.gauges(
         "quorate_proxy_node_connections",
-        "Connections to each node",
-        links.map(|(node, count)| (labels(&[("node", &node)]), count)),
+        "Connections whose home is each node",
+        homes.map(|(node, count)| (labels(&[("node", &node)]), count)),
     );
-    page.gauge(
-        "quorate_proxy_connections",
-        "Connections of applications",
-        shared.tasks.len(),
-    );
-    page.counter(
-        "quorate_proxy_accepted_connections_total",
-        "Connections accepted",
-        all.accepted.get(),
-    );
-    page.counter(
-        "quorate_proxy_rejected_connections_total",
-        "Connections refused because of --max-connections",
-        all.rejected.get(),
-    );
-    page.counter(
-        "quorate_proxy_failovers_total",
-        "Times that a connection has left its node",
-        all.failovers.get(),
-    );
-    page.counter(
-        "quorate_proxy_unknown_outcomes_total",
-        "Connections given up with a write in doubt",
-        all.unknown.get(),
-    );
-    page.counter(
-        "quorate_proxy_given_up_total",
-        "Connections given up with other requests",
-        all.refused.get(),
-    );
-    page.counter(
-        "quorate_proxy_abandoned_steps_total",
-        "Connections that ended while a write had no reply",
-        all.abandoned.get(),
-    );
-    page.gauge(
-        "quorate_proxy_unsettled_connections",
-        "Closed connections for which new writes wait",
-        shared.unsettled.count(),
-    );
-    page.gauge(
-        "quorate_proxy_buffer_bytes",
-        "Requests and replies in memory",
-        all.buffer_bytes.get(),
-    );
+    for (name, help, value) in [
+        (
+            "quorate_proxy_connections",
+            "Connections of applications",
+            shared.tasks.len(),
+        ),
+        (
+            "quorate_proxy_unsettled_connections",
+            "Closed connections for which writes to their keys wait",
+            shared.unsettled.count(),
+        ),
+        (
+            "quorate_proxy_buffer_bytes",
+            "Requests and replies in memory",
+            all.buffer_bytes.get(),
+        ),
+        (
+            "quorate_proxy_given_nodes",
+            "Addresses of --addr or --config at which a node serves",
+            all.given_nodes.get(),
+        ),
+    ] {
+        page.gauge(name, help, value);
+    }
+    for (name, help, counter) in [
+        (
+            "quorate_proxy_accepted_connections_total",
+            "Connections accepted",
+            &all.accepted,
+        ),
+        (
+            "quorate_proxy_rejected_connections_total",
+            "Connections refused because of --max-connections",
+            &all.rejected,
+        ),
+        (
+            "quorate_proxy_failovers_total",
+            "Times that a connection has left its home",
+            &all.failovers,
+        ),
+        (
+            "quorate_proxy_routed_steps_total",
+            "Steps sent to a better node than their connection's home",
+            &all.visits,
+        ),
+        (
+            "quorate_proxy_unknown_outcomes_total",
+            "Connections given up with a write in doubt",
+            &all.unknown,
+        ),
+        (
+            "quorate_proxy_given_up_total",
+            "Connections given up with other requests",
+            &all.refused,
+        ),
+        (
+            "quorate_proxy_abandoned_steps_total",
+            "Connections that ended while a write had no reply",
+            &all.abandoned,
+        ),
+    ] {
+        page.counter(name, help, counter.get());
+    }
     page.into_text()
 }
 

@@ -1,85 +1,30 @@
-//! Chooses a node for each link.
+//! Chooses the home of each connection, and finds the addresses of other nodes.
 //!
-//! Links go to one node until that has [`RUN`] more than the emptiest. Strict turns would spread them no better in the long run, but would
-//! separate even the few connections of a small program, which may expect to find each other in `CLIENT LIST` or `MONITOR`.
+//! Connections go to one node until that has [`RUN`] more than the emptiest. Strict turns would spread them no better in the long run, but
+//! would separate even the few connections of a small program, which may expect to find each other in `CLIENT LIST` or `MONITOR`.
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-use tokio::time::Instant;
+use parking_lot::{Mutex, RwLock};
+use tokio::time::{Instant, timeout};
 
-use crate::link::{Link, SILENCE};
+use crate::node_lane::{NodeLane, SILENCE};
+use crate::place::{Dialler, Place, Seat};
+use crate::requests::Hint;
+use crate::routes::Routes;
+use crate::session::{Frame, message};
 use quorate_client::{Identity, first_to_open};
-use quorate_host::{Network, random_u64};
+use quorate_host::lanes::Purpose;
+use quorate_host::random_u64;
 
 const RUN: usize = 4;
 /// The next address is tried too if one hasn't greeted within this time.
 const SHARE: Duration = Duration::from_millis(250);
-/// After a failure, an address is tried last for so long.
-const AVOIDED: Duration = Duration::from_secs(10);
-
-struct Place {
-    address: String,
-    is_given: bool,
-    /// Its links, with those that are being opened.
-    links: AtomicUsize,
-    failed_at: Mutex<Option<Instant>>,
-}
-
-impl Place {
-    fn new(address: &str, is_given: bool) -> Arc<Place> {
-        Arc::new(Place {
-            address: address.into(),
-            is_given,
-            links: AtomicUsize::new(0),
-            failed_at: Mutex::default(),
-        })
-    }
-
-    fn links(&self) -> usize {
-        self.links.load(Ordering::Relaxed)
-    }
-
-    fn is_avoided(&self) -> bool {
-        self.failed_at.lock().is_some_and(|at| at.elapsed() < AVOIDED)
-    }
-
-    /// Logs at most one line in [`AVOIDED`], however many connections notice.
-    fn avoid(&self, why: &dyn std::fmt::Display) {
-        if !self.is_avoided() {
-            *self.failed_at.lock() = Some(Instant::now());
-            tracing::warn!("the node at {} can't be used: {why}", self.address);
-        }
-    }
-}
-
-/// Counts a link at its node.
-pub(crate) struct Seat(Arc<Place>);
-
-impl Seat {
-    fn at(place: &Arc<Place>) -> Seat {
-        place.links.fetch_add(1, Ordering::Relaxed);
-        Seat(Arc::clone(place))
-    }
-
-    pub(crate) fn address(&self) -> &str {
-        &self.0.address
-    }
-
-    /// Keeps new links away from a node that is dead or silent.
-    pub(crate) fn avoid(&self, why: &str) {
-        self.0.avoid(&why);
-    }
-}
-
-impl Drop for Seat {
-    fn drop(&mut self) {
-        self.0.links.fetch_sub(1, Ordering::Relaxed);
-    }
-}
+/// A step asks for the routes if none has done so for this long.
+const ROUTES_LAST: Duration = Duration::from_secs(1);
 
 /// Which address to try first.
 #[derive(Clone)]
@@ -110,18 +55,28 @@ impl Table {
         };
         let mut order = self.places.clone();
         order.rotate_left(first.unwrap_or(0) % self.places.len());
-        order.sort_by_cached_key(|place| place.is_avoided());
+        let is_far = |place: &Place| !place.is_near.load(Ordering::Relaxed);
+        order.sort_by_cached_key(|place| {
+            (
+                place.is_avoided(),
+                matches!(start, Start::Spread(_)) && is_far(place),
+            )
+        });
         let Start::Spread(failed) = start else {
             return order;
         };
-        let is_usable = |place: &&Arc<Place>| !place.is_avoided() && Some(&place.address) != failed.as_ref();
+        let is_usable = |place: &&Arc<Place>| {
+            !place.is_avoided()
+                && is_far(place) == is_far(&order[0])
+                && Some(&place.address) != failed.as_ref()
+        };
         let usable = order.iter().take_while(is_usable).enumerate();
         // The first answer decides which cluster is meant, so until then the user's order counts.
         if let Some((at, emptiest)) = usable
-            .min_by_key(|(_, place)| place.links())
+            .min_by_key(|(_, place)| place.homes())
             .filter(|_| self.cluster.is_some())
         {
-            if order[0].links() >= emptiest.links() + RUN {
+            if order[0].homes() >= emptiest.homes() + RUN {
                 order.swap(0, at);
             }
             self.filling = find(&order[0].address).unwrap_or(0);
@@ -129,38 +84,62 @@ impl Table {
         order
     }
 
-    /// Notes which cluster is meant now.
-    fn follow(&mut self, cluster: Option<String>) {
-        if self.cluster != cluster {
-            self.cluster = cluster;
-            self.places.retain(|place| place.is_given);
-            // Otherwise the proxies of many small applications would all use the same node.
-            self.filling = random_u64() as usize % self.places.len();
+    /// Brings the places and the routes up to date with each other.
+    fn review(&self, routes: &mut Routes) {
+        for place in &self.places {
+            let answered = place.node.lock().and_then(|node| routes.members.get(&node));
+            let member = routes
+                .members
+                .values()
+                .find(|member| member.address == place.address);
+            let is_near = member.or(answered).is_some_and(|member| member.is_near);
+            place.is_near.store(is_near, Ordering::Relaxed);
         }
+        routes.is_uneven = self.is_uneven();
+    }
+
+    /// Whether some of the places that take new connections have far fewer than others.
+    fn is_uneven(&self) -> bool {
+        let usable = || self.places.iter().filter(|place| !place.is_avoided());
+        let has_near = usable().any(|place| place.is_near.load(Ordering::Relaxed));
+        let homes = || {
+            usable()
+                .filter(|place| place.is_near.load(Ordering::Relaxed) == has_near)
+                .map(|place| place.homes())
+        };
+        homes().max() > homes().min().map(|fewest| 2 * (fewest + RUN))
     }
 }
 
 pub(crate) struct Nodes {
-    network: Arc<dyn Network>,
+    pub dialler: Dialler,
     identity: Identity,
+    zone: Option<String>,
+    /// Lock it before `routes`, if both are needed.
     table: Mutex<Table>,
+    /// With the time from which a step asks for them again.
+    routes: RwLock<(Routes, Instant)>,
 }
 
 impl Nodes {
     /// `given` must have an address.
-    pub(crate) fn new(network: Arc<dyn Network>, given: &[String]) -> Nodes {
+    pub(crate) fn new(dialler: Dialler, given: &[String], zone: Option<String>) -> Nodes {
         let distinct = given
             .iter()
             .enumerate()
             .filter(|(at, address)| !given[..*at].contains(address));
         Nodes {
-            network,
-            identity: Identity::new(given),
             table: Mutex::new(Table {
-                places: distinct.map(|(_, address)| Place::new(address, true)).collect(),
+                places: distinct
+                    .map(|(_, address)| Place::new(address, true, &dialler))
+                    .collect(),
                 filling: 0,
                 cluster: None,
             }),
+            dialler,
+            identity: Identity::new(given),
+            zone,
+            routes: RwLock::new((Routes::default(), Instant::now())),
         }
     }
 
@@ -169,8 +148,31 @@ impl Nodes {
         cluster.is_some() && self.identity.id().as_ref() != cluster
     }
 
-    /// Takes the addresses of a `NODES` frame of this cluster.
-    pub(crate) fn learn(&self, cluster: &str, list: &[u8]) {
+    /// Notes which cluster is meant now.
+    fn follow(&self, cluster: Option<String>) {
+        let mut table = self.table.lock();
+        if table.cluster != cluster {
+            table.cluster = cluster;
+            table.places.retain(|place| place.is_given);
+            // Otherwise the proxies of many small applications would all use the same node.
+            table.filling = random_u64() as usize % table.places.len();
+            self.routes.write().0 = Routes::default();
+        }
+    }
+
+    /// Takes what a frame says about the nodes, if anything.
+    pub(crate) fn learn(&self, lane: &NodeLane, frame: &Frame<'_>) {
+        match frame.kind {
+            b"NODES" => self.learn_addresses(&lane.cluster, frame.data),
+            b"ROAM" => *lane.seat.place.node.lock() = Some(frame.consumed as u64),
+            b"ROUTES" if !self.has_left(Some(&lane.cluster)) => {
+                self.learn_routes(Routes::read(frame.state, frame.data, self.zone.as_deref()));
+            }
+            _ => {}
+        }
+    }
+
+    fn learn_addresses(&self, cluster: &str, list: &[u8]) {
         let (list, mut table) = (String::from_utf8_lossy(list), self.table.lock());
         if table.cluster.as_deref() != Some(cluster) {
             return;
@@ -181,39 +183,112 @@ impl Nodes {
             .retain(|place| place.is_given || told().any(|address| address == place.address));
         for address in told() {
             if table.places.iter().all(|place| place.address != address) {
-                table.places.push(Place::new(address, false));
+                table.places.push(Place::new(address, false, &self.dialler));
             }
         }
     }
 
-    /// Each address with its number of links.
-    pub(crate) fn links(&self) -> Vec<(String, usize)> {
+    fn learn_routes(&self, routes: Routes) {
+        let (table, mut known) = (self.table.lock(), self.routes.write());
+        let lacks_zone = |routes: &Routes| {
+            !routes.members.is_empty() && !routes.members.values().any(|member| member.is_near)
+        };
+        if let Some(zone) = self
+            .zone
+            .as_ref()
+            .filter(|_| lacks_zone(&routes) && !lacks_zone(&known.0))
+        {
+            tracing::warn!(
+                "no node is in the zone {zone:?}, so reads go to any: compare --zone with `quorate nodes`"
+            );
+        }
+        known.0 = routes;
+        table.review(&mut known.0);
+    }
+
+    /// Lets the next step of a lane bring the routes, if they are due.
+    pub(crate) fn ask_for_routes(&self, lane: &mut NodeLane, now: Instant) {
+        if now < self.routes.read().1 {
+            return;
+        }
+        let (table, mut known) = (self.table.lock(), self.routes.write());
+        known.1 = now + ROUTES_LAST;
+        table.review(&mut known.0);
+        message(&mut lane.output, &[b"ROUTES", &known.0.digest]);
+    }
+
+    /// As [`Routes::best`].
+    pub(crate) fn best(&self, hint: Hint, home: u64, pick: usize) -> u64 {
+        self.routes.read().0.best(hint, home, pick)
+    }
+
+    /// A usable address of a node. One at which it has answered counts, too, since a port for TLS is not announced.
+    pub(crate) fn place_of(&self, node: u64) -> Option<Arc<Place>> {
+        let (table, routes) = (self.table.lock(), self.routes.read());
+        let usable = || table.places.iter().filter(|place| !place.is_avoided());
+        let announced = routes.0.members.get(&node).map(|member| &member.address);
+        let place = usable().find(|place| Some(&place.address) == announced);
+        place
+            .or_else(|| usable().find(|place| *place.node.lock() == Some(node)))
+            .cloned()
+    }
+
+    /// Each address with the number of connections whose home it is.
+    pub(crate) fn homes(&self) -> Vec<(String, usize)> {
         let table = self.table.lock();
-        table
-            .places
-            .iter()
-            .map(|place| (place.address.clone(), place.links()))
+        let homes = |place: &Arc<Place>| (place.address.clone(), place.homes());
+        table.places.iter().map(homes).collect()
+    }
+
+    /// The addresses that are not known to have failed.
+    pub(crate) fn usable_addresses(&self) -> Vec<String> {
+        let table = self.table.lock();
+        let usable = table.places.iter().filter(|place| !place.is_avoided());
+        usable.map(|place| place.address.clone()).collect()
+    }
+
+    /// The given and the avoided places. There are none before the first answer, which has to come in the user's order.
+    pub(crate) fn to_watch(&self) -> Vec<Arc<Place>> {
+        let table = self.table.lock();
+        let places = table.places.iter().filter(|_| table.cluster.is_some());
+        places
+            .filter(|place| place.is_given || place.is_avoided())
+            .cloned()
             .collect()
     }
 
-    /// Tries each address once. `proxy` is where the application has reached the proxy. The error is a failure at a given address, if any.
-    pub(crate) async fn connect(&self, start: &Start, proxy: &str) -> Result<Link, String> {
+    /// `proxy` is where the application has reached the proxy.
+    async fn greet(&self, seat: Seat, proxy: &str, purpose: Purpose) -> io::Result<Box<NodeLane>> {
+        let mut lane = seat.place.open(&self.dialler, purpose).await?;
+        let cluster = self.identity.resumable(seat.address(), &mut lane, proxy).await?;
+        seat.place.trust();
+        Ok(NodeLane::new(lane, seat, cluster))
+    }
+
+    /// Opens a guest's lane at this place.
+    pub(crate) async fn visit(&self, place: &Arc<Place>, proxy: &str) -> Option<Box<NodeLane>> {
+        let greeted = timeout(
+            SILENCE,
+            self.greet(Seat::at(place, Purpose::Guest), proxy, Purpose::Guest),
+        )
+        .await;
+        self.follow(self.identity.id());
+        let greeted = greeted.unwrap_or_else(|_| Err(io::Error::other("it doesn't answer in time")));
+        greeted.inspect_err(|error| place.avoid(error)).ok()
+    }
+
+    /// Tries each address once. The error is a failure at a given address, if any.
+    pub(crate) async fn connect(
+        &self,
+        start: &Start,
+        proxy: &str,
+        purpose: Purpose,
+    ) -> Result<Box<NodeLane>, String> {
         let order = self.table.lock().order(start);
         let open = |at: usize| {
-            let seat = Seat::at(&order[at]);
-            async move {
-                let greeted = async {
-                    let mut stream = self.network.connect(seat.address()).await?;
-                    let cluster = self
-                        .identity
-                        .resumable(seat.address(), &mut stream, proxy)
-                        .await?;
-                    io::Result::Ok((stream, cluster))
-                };
-                // No login is involved, so the next address may work after any error.
-                let (stream, cluster) = greeted.await.map_err(io::Error::other)?;
-                Ok(Link::new(stream, seat, cluster))
-            }
+            let greeting = self.greet(Seat::at(&order[at], purpose), proxy, purpose);
+            // No login is involved, so the next address may work after any error.
+            async move { greeting.await.map_err(io::Error::other) }
         };
         let mut why = None;
         let failed = |at: usize, error: io::Error| {
@@ -224,20 +299,21 @@ impl Nodes {
         };
         let deadline = Instant::now() + SILENCE + SHARE * (order.len() as u32 - 1);
         let opened = first_to_open(0..order.len(), SHARE, deadline, open, failed).await;
-        self.table.lock().follow(self.identity.id());
+        self.follow(self.identity.id());
         for passed in &order[..opened.as_ref().map_or(order.len(), |(at, _)| *at)] {
             passed.avoid(&"it doesn't answer in time");
         }
-        let Some((at, Ok(link))) = opened else {
+        let Some((_, Ok(lane))) = opened else {
             return Err(why.unwrap_or_else(|| format!("{} doesn't answer", order[0].address)));
         };
-        *order[at].failed_at.lock() = None;
-        Ok(link)
+        Ok(lane)
     }
 
     /// Whether a node would take a new connection now.
     pub(crate) async fn probe(&self) -> Result<(), String> {
-        self.connect(&Start::Spread(None), "").await.map(drop)
+        self.connect(&Start::Spread(None), "", Purpose::Client)
+            .await
+            .map(drop)
     }
 }
 
@@ -246,30 +322,31 @@ mod tests {
     use super::*;
 
     fn nodes() -> Nodes {
-        let nodes = Nodes::new(Arc::new(quorate_host::Tcp), &["a:1".into(), "a:1".into()]);
-        nodes.table.lock().follow(Some("old".into()));
-        nodes.learn("old", b"a:1 b:1 c:1");
+        let dialler = Dialler::new(Arc::new(quorate_host::Tcp), 1);
+        let nodes = Nodes::new(dialler, &["a:1".into(), "a:1".into()], Some("west".into()));
+        nodes.follow(Some("old".into()));
+        nodes.learn_addresses("old", b"a:1 b:1 c:1");
         nodes
     }
 
     fn seats(nodes: &Nodes, start: &Start, count: usize) -> Vec<Seat> {
         (0..count)
-            .map(|_| Seat::at(&nodes.table.lock().order(start)[0]))
+            .map(|_| Seat::at(&nodes.table.lock().order(start)[0], Purpose::Client))
             .collect()
     }
 
     fn counts(nodes: &Nodes) -> Vec<usize> {
-        nodes.links().into_iter().map(|(_, links)| links).collect()
+        nodes.homes().into_iter().map(|(_, homes)| homes).collect()
     }
 
     #[test]
-    fn a_few_links_stay_together_and_many_spread() {
+    fn a_few_connections_stay_together_and_many_spread() {
         let nodes = nodes();
         let few = seats(&nodes, &Start::Spread(None), RUN);
         assert_eq!(counts(&nodes), [RUN, 0, 0]);
         let _many = seats(&nodes, &Start::Spread(None), 300);
         assert!(counts(&nodes).iter().all(|links| links.abs_diff(101) <= RUN));
-        few[0].avoid("it is dead");
+        few[0].place.avoid(&"it is dead");
         let _moved = seats(&nodes, &Start::Spread(Some("a:1".into())), 100);
         assert!(counts(&nodes)[1..].iter().all(|links| links.abs_diff(151) <= RUN));
     }
@@ -277,8 +354,23 @@ mod tests {
     #[test]
     fn another_cluster_ends_the_learned_addresses() {
         let nodes = nodes();
-        nodes.table.lock().follow(Some("new".into()));
-        nodes.learn("old", b"b:1");
-        assert_eq!(nodes.links(), [("a:1".into(), 0)]);
+        nodes.follow(Some("new".into()));
+        nodes.learn_addresses("old", b"b:1");
+        assert_eq!(nodes.homes(), [("a:1".into(), 0)]);
+    }
+
+    #[test]
+    fn connections_are_at_home_in_the_zone_while_a_node_there_serves() {
+        let nodes = nodes();
+        nodes.learn_routes(Routes::read(
+            b"",
+            b"node 1 a:1 east\nnode 2 b:1 west\nnode 3 c:1 east",
+            Some("west"),
+        ));
+        let near = seats(&nodes, &Start::Spread(None), 20);
+        assert!(counts(&nodes) == [0, 20, 0] && !nodes.table.lock().is_uneven());
+        near[0].place.avoid(&"it is dead");
+        let _far = seats(&nodes, &Start::Spread(None), 20);
+        assert!(matches!(counts(&nodes)[..], [8.., 20, 8..]));
     }
 }

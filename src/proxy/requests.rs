@@ -1,12 +1,21 @@
-//! What the proxy has to know about requests when a connection ends.
+//! What the proxy has to know about requests: where a step should go, and what a connection has written when it ends.
+
+use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 
 use quorate_base::resp::RequestReader;
-use quorate_machine::commands::{self, Spec};
+use quorate_base::slot::slot_of_name;
+use quorate_machine::commands::{self, Begin, Find, Spec};
+use quorate_machine::key_table::key_hash;
 
-/// More bytes than this are taken for a write without a look, where a wrong guess only costs a wait.
+/// The first requests are within so many bytes.
 const LOOKED_AT_BYTES: usize = 64 << 10;
+
+/// Hashes of the keys that requests may write. Two keys with the same hash, or the same name in two databases, only cost a wait.
+pub(crate) type Keys = BTreeSet<u64>;
+/// Stands for all keys.
+pub(crate) const ANY_KEY: u64 = 0;
 
 /// Commands without keys that write no data. The libraries' handshakes consist of these.
 const HARMLESS: &str = "auth client command discard echo exec hello info multi ping psubscribe punsubscribe quit readonly reset role select \
@@ -50,9 +59,75 @@ pub(crate) fn writes(request: &[Bytes]) -> bool {
     commands::find(&request[0]).map_or_else(|| !is_harmless(), Spec::may_write)
 }
 
-pub(crate) fn may_write(parts: &[&[u8]]) -> bool {
-    parts.iter().map(|part| part.len()).sum::<usize>() > LOOKED_AT_BYTES
-        || Requests::of(parts).any(|request| writes(&request))
+pub(crate) fn written_keys(parts: &[&[u8]]) -> Keys {
+    let mut keys = Keys::new();
+    for request in Requests::of(parts).filter(|request| writes(request)) {
+        let (name, args) = (request[0].to_ascii_lowercase(), &request[1..]);
+        match (commands::find(&name), &name[..], args) {
+            (Some(spec), ..) => {
+                let places = commands::key_places(spec, args);
+                // As for `FLUSHALL`, or a script that names no keys.
+                keys.extend(places.is_empty().then_some(ANY_KEY));
+                keys.extend(places.into_iter().map(|at| key_hash(&args[at])));
+            }
+            (None, b"commit" | b"quorate", _) => drop(keys.insert(ANY_KEY)),
+            (None, b"publish" | b"spublish", [channel, ..]) => drop(keys.insert(key_hash(channel))),
+            // A command that changes the server can undo only one of its kind.
+            (None, ..) => drop(keys.insert(key_hash(&name))),
+        }
+    }
+    keys
+}
+
+/// Where the first command of a step is best run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Hint {
+    pub slot: u16,
+    pub may_write: bool,
+}
+
+/// Removes the next argument, of whichever request. Unlike a [`RequestReader`], this copies nothing and needs only the start of a request.
+fn next_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+    loop {
+        let (line, after) = rest.split_at(rest.iter().take(16).position(|&byte| byte == b'\n')? + 1);
+        *rest = after;
+        match line {
+            [b'*', ..] => {}
+            [b'$', digits @ .., b'\r', b'\n'] => {
+                let (word, after) =
+                    after.split_at_checked(std::str::from_utf8(digits).ok()?.parse().ok()?)?;
+                *rest = after.get(2..)?;
+                return Some(word);
+            }
+            _ => return None,
+        }
+    }
+}
+
+impl Hint {
+    /// `None`: the step belongs at the connection's home, or its first key is hard to find.
+    pub(crate) fn of(mut bytes: &[u8]) -> Option<Hint> {
+        let mut words = std::iter::from_fn(|| next_word(&mut bytes));
+        let first = words.next()?;
+        let is_queued = first.eq_ignore_ascii_case(b"multi");
+        let spec = commands::find(if is_queued { words.next()? } else { first })?;
+        let keys = spec
+            .keys
+            .specs()
+            .first()
+            .filter(|_| spec.waiting().is_none() && spec.group != "lock")?;
+        let Begin::Index(index) = keys.begin else {
+            return None;
+        };
+        let mut key = words.nth(usize::try_from(index - 1).ok()?)?;
+        if matches!(keys.find, Find::Counted { .. }) {
+            key = words.next().filter(|_| key != b"0")?;
+        }
+        Some(Hint {
+            slot: slot_of_name(key),
+            may_write: is_queued || spec.may_write(),
+        })
+    }
 }
 
 fn first_ones(sent: &[u8], queued: &[u8]) -> Requests {
@@ -92,9 +167,65 @@ mod tests {
             ("COMMIT\r\n", true),
             ("OF-A-LATER-RELEASE\r\n", true),
         ] {
-            assert_eq!(may_write(&[text.as_bytes()]), expected, "{text}");
+            assert_eq!(!written_keys(&[text.as_bytes()]).is_empty(), expected, "{text}");
         }
         assert!(first_blocking(b"BRP", b"OP q 0\r\n").is_some());
         assert!(first_blocking(b"SET a 1\r\n", b"BRPOP q 0\r\n").is_none());
+    }
+
+    #[test]
+    fn writes_concern_their_own_keys_as_far_as_they_name_them() {
+        for (text, names) in [
+            ("GET a\r\nMSET b 1 c 1\r\nBRPOP q r 0\r\n", "b c q r"),
+            ("EVAL return 1 k arg\r\nPUBLISH news text\r\n", "k news"),
+            (
+                "XREADGROUP GROUP g c BLOCK 0 STREAMS s >\r\nWAIT 5 0\r\n",
+                "s wait",
+            ),
+        ] {
+            let expected = names.split(' ').map(|name| key_hash(name.as_bytes()));
+            assert_eq!(written_keys(&[text.as_bytes()]), expected.collect(), "{text}");
+        }
+        for text in ["FLUSHALL\r\n", "EVAL return 0 arg\r\n", "COMMIT\r\n"] {
+            assert_eq!(written_keys(&[text.as_bytes()]), [ANY_KEY].into(), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_hint_is_the_first_key_and_needs_nothing_behind_it() {
+        for (text, may_write) in [
+            ("GET k", Some(false)),
+            ("SET k value", Some(true)),
+            ("EVALSHA abc 1 k", Some(true)),
+            ("MULTI; GET k; EXEC", Some(true)),
+            ("EVAL return 0 k", None),
+            ("BLPOP k 0", None),
+            ("LOCK k me 1000", None),
+            ("WATCH k", None),
+            ("DBSIZE; GET k", None),
+        ] {
+            let mut bytes = crate::buffer::Buffer::default();
+            for line in text.split("; ") {
+                crate::session::message(
+                    &mut bytes,
+                    &line.split(' ').map(str::as_bytes).collect::<Vec<_>>(),
+                );
+            }
+            let expected = may_write.map(|may_write| Hint {
+                slot: slot_of_name(b"k"),
+                may_write,
+            });
+            let end = bytes
+                .windows(3)
+                .position(|part| part == b"k\r\n")
+                .expect("it has the key")
+                + 3;
+            assert_eq!(
+                [Hint::of(&bytes), Hint::of(&bytes[..end])],
+                [expected; 2],
+                "{text}"
+            );
+            assert!((0..end).all(|end| Hint::of(&bytes[..end]).is_none()), "{text}");
+        }
     }
 }

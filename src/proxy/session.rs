@@ -1,14 +1,16 @@
 //! What a client keeps of one resumable connection, and the messages and frames of `docs/resumable.md`. Does no I/O.
 
-use std::io::Write;
+use core::fmt::NumBuffer;
 
 use crate::buffer::Buffer;
+use crate::node_lane::NodeLane;
 use crate::requests::{Requests, writes};
 use quorate_host::random_u64;
 
 pub(crate) const PIECE_BYTES: usize = 512 << 10;
 /// A longer line is not from a node.
 const LINE_BYTES: usize = 64 << 10;
+const QUIT: &[u8] = b"*1\r\n$4\r\nQUIT\r\n";
 
 pub(crate) struct Frame<'a> {
     pub kind: &'a [u8],
@@ -60,25 +62,36 @@ impl Frame<'_> {
     }
 }
 
-fn message(out: &mut Buffer, words: &[&[u8]]) {
-    let line = |out: &mut Buffer, kind: char, number: usize| {
-        let mut line = std::io::Cursor::new([0; 24]);
-        // Each number fits.
-        let _ = write!(line, "{kind}{number}\r\n");
-        out.add(&line.get_ref()[..line.position() as usize]);
+pub(crate) fn message(out: &mut Buffer, words: &[&[u8]]) {
+    let line = |out: &mut Buffer, kind: &[u8], number: usize| {
+        out.add(kind);
+        out.add(number.format_into(&mut NumBuffer::new()).as_bytes());
+        out.add(b"\r\n");
     };
-    line(out, '*', words.len());
+    line(out, b"*", words.len());
     for word in words {
-        line(out, '$', word.len());
+        line(out, b"$", word.len());
         out.add(word);
         out.add(b"\r\n");
     }
+}
+
+/// What the node at the end of a lane knows of the session.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Knows {
+    Nothing,
+    /// It has had the last step.
+    All,
+    /// Other lanes have had steps since. It has the state with this version.
+    State(u64),
 }
 
 pub(crate) struct Session {
     name: u128,
     number: u64,
     state: Vec<u8>,
+    /// Counts the changes of `state`.
+    version: u64,
     pub sent: Buffer,
     /// The id of the cluster that has got its first step.
     pub cluster: Option<String>,
@@ -94,7 +107,7 @@ pub(crate) struct Session {
     taken: Option<usize>,
 }
 
-/// What a node has said about the next step. It counts from the next `DONE` on the same link.
+/// What a node has said about the next step. It counts from the next `DONE` on the same lane.
 #[derive(Default)]
 pub(crate) struct Outlook {
     /// `TAKES`.
@@ -109,6 +122,7 @@ impl Session {
             name: u128::from(random_u64()) << 64 | u128::from(random_u64()),
             number: 1,
             state: Vec::new(),
+            version: 0,
             sent: Buffer::default(),
             cluster: None,
             is_open: false,
@@ -141,22 +155,77 @@ impl Session {
         Requests::of(&[&self.sent[..self.answered]]).count()
     }
 
-    /// The messages for a new link. `last` is `STEP` or `ABANDON`.
-    pub(crate) fn resume(&mut self, last: &str, out: &mut Buffer) {
+    /// A number that stays the same.
+    pub(crate) fn pick(&self) -> usize {
+        self.name as usize
+    }
+
+    /// For a mutant.
+    pub(crate) fn skip_number(&mut self) {
+        self.number += 1;
+    }
+
+    /// Sends `RESUME`.
+    pub(crate) fn introduce(&self, lane: &mut NodeLane) {
         let (name, number) = (format!("{:032x}", self.name), self.number.to_string());
-        message(out, &[b"RESUME", name.as_bytes(), number.as_bytes(), &self.state]);
+        message(
+            &mut lane.output,
+            &[b"RESUME", name.as_bytes(), number.as_bytes(), &self.state],
+        );
+        lane.knows = Knows::All;
+    }
+
+    /// The messages for a new lane after a failure. `last` is `STEP` or `ABANDON`.
+    pub(crate) fn resume(&mut self, last: &str, lane: &mut NodeLane) {
+        self.introduce(lane);
         let mut pieces = self.sent.chunks(PIECE_BYTES);
         let end = pieces.next_back().unwrap_or_default();
         for piece in pieces {
-            message(out, &[b"PART", piece]);
+            message(&mut lane.output, &[b"PART", piece]);
         }
-        message(out, &[last.as_bytes(), end]);
+        message(&mut lane.output, &[last.as_bytes(), end]);
         self.is_open = true;
     }
 
-    pub(crate) fn open_step(&mut self, piece: &[u8], out: &mut Buffer) {
+    /// Notes that the next step goes to another lane.
+    pub(crate) fn park(&self, lane: &mut NodeLane) {
+        if lane.knows == Knows::All {
+            lane.knows = Knows::State(self.version);
+        }
+    }
+
+    /// Tells a lane what it has missed. If a step is open, another node has had it.
+    fn catch_up(&self, lane: &mut NodeLane) {
+        let state = match lane.knows {
+            Knows::All => return,
+            Knows::State(version) if version != self.version => &self.state[..],
+            Knows::State(_) => &[],
+            Knows::Nothing => {
+                self.introduce(lane);
+                &[]
+            }
+        };
+        let (mut digits, repeated) = (NumBuffer::new(), if self.is_open { b"1" } else { b"0" });
+        message(
+            &mut lane.output,
+            &[
+                b"AT",
+                self.number.format_into(&mut digits).as_bytes(),
+                repeated,
+                state,
+            ],
+        );
+        for piece in self.sent.chunks(PIECE_BYTES) {
+            message(&mut lane.output, &[b"PART", piece]);
+        }
+        lane.knows = Knows::All;
+    }
+
+    /// Opens the next step, or repeats the open one at another lane.
+    pub(crate) fn open_step(&mut self, piece: &[u8], lane: &mut NodeLane) {
+        self.catch_up(lane);
         self.sent.add(piece);
-        message(out, &[b"STEP", piece]);
+        message(&mut lane.output, &[b"STEP", piece]);
         self.is_open = true;
     }
 
@@ -178,7 +247,7 @@ impl Session {
         self.number += 1;
         self.sent.remove(frame.consumed);
         if !frame.state.is_empty() {
-            self.state = frame.state.to_vec();
+            (self.state, self.version) = (frame.state.to_vec(), self.version + 1);
         }
         (self.is_open, self.has_more) = (false, frame.more);
         // A step that leaves a transaction open takes all requests.
@@ -193,17 +262,23 @@ impl Session {
 
     /// Makes the next step refuse its writes, at any node. `state` is that of `HOLD`.
     pub(crate) fn stay_behind_failure(&mut self, state: Vec<u8>, out: &mut Buffer) {
-        self.state = state;
+        (self.state, self.version) = (state, self.version + 1);
         message(out, &[b"BEHIND", b""]);
     }
 
-    /// Lets the cluster drop the session's replies, if that is possible now. Returns whether it is.
-    pub(crate) fn quit(&mut self, out: &mut Buffer) -> bool {
-        let is_idle = !self.is_open && self.sent.is_empty();
-        if is_idle {
-            self.open_step(b"*1\r\n$4\r\nQUIT\r\n", out);
+    /// Lets the cluster drop the session's replies, if that is possible now. Returns whether it is. Each node knows only the groups to
+    /// which it has sent writes itself, so all that have had a step are told.
+    pub(crate) fn quit<'a>(&mut self, lanes: impl Iterator<Item = &'a mut NodeLane>) -> bool {
+        if self.is_open || !self.sent.is_empty() {
+            return false;
         }
-        is_idle
+        for lane in lanes.filter(|lane| lane.knows != Knows::Nothing) {
+            self.catch_up(lane);
+            message(&mut lane.output, &[b"STEP", QUIT]);
+        }
+        self.sent.add(QUIT);
+        self.is_open = true;
+        true
     }
 }
 

@@ -1,10 +1,9 @@
-//! Holds writes back while one of a closed connection may still commit, so that it can't overtake them.
+//! Holds writes back while one of a closed connection to the same key may still commit, so that it can't overtake them.
 //!
 //! A connection takes a ticket when its application leaves with a write unanswered. It returns the ticket when that write has its reply, or a
 //! node has settled its step. A write waits only for the tickets from before its arrival, so a stream of them can't starve it.
 
-use std::collections::BTreeMap;
-use std::future::poll_fn;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,9 +12,12 @@ use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::Shared;
-use crate::link::{Link, PAUSE, SILENCE};
+use crate::node_lane::{NodeLane, PAUSE};
 use crate::nodes::{Nodes, Start};
+use crate::requests::{ANY_KEY, Keys};
 use crate::session::{Frame, Session};
+use quorate_base::{Mutant, mutant};
+use quorate_host::lanes::Purpose;
 
 /// After this time the cluster may have forgotten a step.
 const REMEMBERED: Duration = Duration::from_secs(600);
@@ -25,6 +27,22 @@ struct Tickets {
     next: u64,
     /// Each one is cancelled when it is returned.
     out: BTreeMap<u64, CancellationToken>,
+    /// Each key of each ticket, with the ticket's number.
+    by_key: BTreeSet<(u64, u64)>,
+}
+
+impl Tickets {
+    /// The last ticket before this number that concerns a key.
+    fn last_before(&self, number: u64, key: u64) -> Option<CancellationToken> {
+        if key == ANY_KEY {
+            return Some(self.out.range(..number).next_back()?.1.clone());
+        }
+        let of = |key| self.by_key.range((key, 0)..(key, number)).next_back();
+        let (_, last) = of(key)
+            .or_else(|| of(ANY_KEY))
+            .filter(|_| !mutant::is(Mutant::AbandonedKeysUnheld))?;
+        self.out.get(last).cloned()
+    }
 }
 
 #[derive(Default)]
@@ -36,30 +54,21 @@ impl Unsettled {
     }
 }
 
-/// Waits for the tickets that were taken before `own`, or else before now. So a program that sends each write on a new connection, and closes
-/// that at once, has them run in order.
+/// Waits for the tickets on these keys that were taken before `own`, or else before now. So a program that sends each write on a new
+/// connection, and closes that at once, has them run in order.
 pub(crate) fn earlier_ones(
     shared: Arc<Shared>,
     own: Option<&Ticket>,
+    keys: Keys,
 ) -> impl Future<Output = ()> + Send + use<> {
     let later = own.map_or_else(|| shared.unsettled.0.lock().next, |own| own.number);
     // They are mostly returned in order, so waiting for the last one wakes this task least often.
-    let last = move || {
-        Some(
-            shared
-                .unsettled
-                .0
-                .lock()
-                .out
-                .range(..later)
-                .next_back()?
-                .1
-                .clone(),
-        )
-    };
+    let last = move |key| shared.unsettled.0.lock().last_before(later, key);
     async move {
-        while let Some(ticket) = last() {
-            ticket.cancelled().await;
+        for key in keys {
+            while let Some(ticket) = last(key) {
+                ticket.cancelled().await;
+            }
         }
     }
 }
@@ -67,18 +76,23 @@ pub(crate) fn earlier_ones(
 pub(crate) struct Ticket {
     shared: Arc<Shared>,
     number: u64,
+    keys: Keys,
 }
 
 impl Ticket {
-    pub(crate) fn take(shared: &Arc<Shared>) -> Ticket {
+    /// `None` without keys.
+    pub(crate) fn take(shared: &Arc<Shared>, keys: Keys) -> Option<Ticket> {
+        keys.first()?;
         let mut tickets = shared.unsettled.0.lock();
         let number = tickets.next;
         tickets.next += 1;
         tickets.out.insert(number, CancellationToken::new());
-        Ticket {
+        tickets.by_key.extend(keys.iter().map(|&key| (key, number)));
+        Some(Ticket {
             shared: Arc::clone(shared),
             number,
-        }
+            keys,
+        })
     }
 
     /// Has a node settle the session's open step. It begins at the address that has got the step last.
@@ -88,10 +102,27 @@ impl Ticket {
     }
 }
 
-/// Makes sure that a node gets a step of a closed connection, which confirms the loans of the one before. `link` has taken its `QUIT`.
-pub(crate) async fn give_receipt(nodes: &Nodes, session: &mut Session, link: Option<Link>, address: String) {
-    if let Some(mut link) = link
-        && until_settled(&mut link).await.is_ok()
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        let mut tickets = self.shared.unsettled.0.lock();
+        for &key in &self.keys {
+            tickets.by_key.remove(&(key, self.number));
+        }
+        if let Some(ticket) = tickets.out.remove(&self.number) {
+            ticket.cancel();
+        }
+    }
+}
+
+/// Makes sure that a node gets a step of a closed connection, which confirms the loans of the one before. `lane` has taken its `QUIT`.
+pub(crate) async fn give_receipt(
+    nodes: &Nodes,
+    session: &mut Session,
+    lane: Option<Box<NodeLane>>,
+    address: String,
+) {
+    if let Some(mut lane) = lane
+        && until_settled(&mut lane).await.is_ok()
     {
         return;
     }
@@ -101,20 +132,27 @@ pub(crate) async fn give_receipt(nodes: &Nodes, session: &mut Session, link: Opt
 async fn settle(nodes: &Nodes, session: &mut Session, address: String) {
     let mut start = Start::At(address);
     let settling = async {
-        while !nodes.has_left(session.cluster.as_ref()) {
-            if let Ok(mut link) = nodes.connect(&start, "").await
-                && session.cluster.as_ref() == Some(&link.cluster)
+        // A guest gets into a node that is at its limit of clients, and the other way round.
+        for purpose in [Purpose::Guest, Purpose::Guest, Purpose::Client]
+            .into_iter()
+            .cycle()
+        {
+            if nodes.has_left(session.cluster.as_ref()) {
+                return;
+            }
+            if let Ok(mut lane) = nodes.connect(&start, "", purpose).await
+                && session.cluster.as_ref() == Some(&lane.cluster)
             {
-                session.resume("ABANDON", &mut link.output);
-                match until_settled(&mut link).await {
-                    Ok(()) => return,
-                    Err(why) => tracing::debug!(
-                        "step {} is not settled at {}: {why}",
-                        session.id(),
-                        link.seat.address()
-                    ),
-                }
-                start = Start::After(link.seat.address().into());
+                session.resume("ABANDON", &mut lane);
+                let Err(why) = until_settled(&mut lane).await else {
+                    return;
+                };
+                tracing::debug!(
+                    "step {} is not settled at {}: {why}",
+                    session.id(),
+                    lane.seat.address()
+                );
+                start = Start::After(lane.seat.address().into());
             }
             sleep(PAUSE).await;
         }
@@ -127,21 +165,10 @@ async fn settle(nodes: &Nodes, session: &mut Session, address: String) {
     }
 }
 
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        if let Some(ticket) = self.shared.unsettled.0.lock().out.remove(&self.number) {
-            ticket.cancel();
-        }
-    }
-}
-
-async fn until_settled(link: &mut Link) -> Result<(), String> {
+async fn until_settled(lane: &mut NodeLane) -> Result<(), String> {
     loop {
-        let moved = timeout(SILENCE, poll_fn(|cx| link.poll_moved(cx))).await;
-        moved
-            .map_err(|_| "the node is silent")?
-            .map_err(|e| e.to_string())?;
-        while let Some(frame) = Frame::first(&link.input)? {
+        lane.exchange().await?;
+        while let Some(frame) = Frame::first(&lane.input)? {
             match frame.kind {
                 b"END" => return Ok(()),
                 b"FAIL" => {
@@ -151,7 +178,7 @@ async fn until_settled(link: &mut Link) -> Result<(), String> {
                     );
                     return Ok(());
                 }
-                _ => link.input.remove(frame.bytes),
+                _ => lane.input.remove(frame.bytes),
             }
         }
     }

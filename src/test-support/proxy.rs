@@ -4,6 +4,8 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use tempfile::NamedTempFile;
+
 use crate::wait::eventually;
 use crate::wire::{Client, TIMEOUT};
 
@@ -11,6 +13,7 @@ pub struct Proxy {
     child: Child,
     pub address: SocketAddr,
     metrics: SocketAddr,
+    log: NamedTempFile,
 }
 
 impl Proxy {
@@ -26,8 +29,10 @@ impl Proxy {
             "--addr",
             &nodes.join(","),
         ]);
+        let log = NamedTempFile::new().expect("a temporary file can be made");
         let mut child = command
             .args(more)
+            .stderr(log.reopen().expect("it is there"))
             .stdout(Stdio::piped())
             .spawn()
             .expect("quorate can be run");
@@ -43,6 +48,7 @@ impl Proxy {
             address: addresses.next().expect("it says where it listens"),
             metrics: addresses.next().expect("it says where its metrics are"),
             child,
+            log,
         }
     }
 
@@ -68,6 +74,15 @@ impl Proxy {
             .lines()
             .find_map(|line| line.strip_prefix(&start)?.parse().ok());
         value.expect("the proxy has this metric")
+    }
+
+    /// Its log so far.
+    pub fn said(&self) -> String {
+        std::fs::read_to_string(self.log.path()).expect("the log is text")
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
     }
 
     pub fn terminate(&self) {
@@ -96,5 +111,8 @@ impl Drop for Proxy {
         // Both fail if the process has already ended.
         let _ = self.child.kill();
         let _ = self.child.wait();
+        if std::thread::panicking() {
+            eprintln!("the proxy's log:\n{}", self.said());
+        }
     }
 }

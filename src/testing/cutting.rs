@@ -83,7 +83,7 @@ impl Network for Cutting {
                 return Err(io::ErrorKind::HostUnreachable.into());
             }
             let stream = TcpStream::connect(address).await?;
-            Ok(Stream::Simulated(through(stream, &self.gate)?))
+            Ok(Stream::Boxed(through(stream, &self.gate)?))
         })
     }
 }

@@ -12,13 +12,13 @@ use test_support::proxy::Proxy;
 use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, TIMEOUT, encode, words};
 
-fn call(client: &mut Client, line: &str) -> Reply {
+pub fn call(client: &mut Client, line: &str) -> Reply {
     client
         .call(&line.split(' ').collect::<Vec<_>>())
         .expect("the proxy answers")
 }
 
-fn text(client: &mut Client, line: &str) -> String {
+pub fn text(client: &mut Client, line: &str) -> String {
     let reply = call(client, line);
     reply.text().unwrap_or_else(|| format!("{reply:?}"))
 }
@@ -27,7 +27,7 @@ fn links(proxy: &Proxy, nodes: &Nodes, node: u64) -> u64 {
     proxy.metric(&format!("node_connections{{node=\"{}\"}}", nodes.address(node)))
 }
 
-fn connected(proxy: &Proxy, count: usize) -> Vec<Client> {
+pub fn connected(proxy: &Proxy, count: usize) -> Vec<Client> {
     let ping = |mut client: Client| {
         assert_eq!(call(&mut client, "PING"), Reply::Simple("PONG".into()));
         client
@@ -357,6 +357,7 @@ fn a_node_that_wakes_up_undoes_nothing() {
     );
 }
 
+/// Even a write that may concern any key waits only until the nodes have given up on that shard.
 #[test]
 fn a_lost_shard_stops_no_writes_to_the_others() {
     allow_elections();
@@ -378,7 +379,8 @@ fn a_lost_shard_stops_no_writes_to_the_others() {
         (proxy.metric("abandoned_steps_total") == 1).then_some(())
     });
     let mut client = Client::open_for(proxy.address, 3 * TIMEOUT).expect("it listens");
-    assert!(call(&mut client, &format!("SET {} 1", keys[kept[0]])).is_ok());
+    let script = format!("EVAL return(redis.call('set','{}',1)) 0", keys[kept[0]]);
+    assert!(call(&mut client, &script).is_ok());
 }
 
 #[test]

@@ -155,6 +155,13 @@ hunts! {
         flapping_nodes_lead: 1, "bad service";
         sick_nodes_keep_replicas: 2, "bad service";
     }
+    OF_PROXIES {
+        window_ignored: 0, "a link has broken without a fault";
+        visit_keeps_number: 0, "not once and in order";
+        guest_keeps_login: 0, "not once and in order";
+        lost_visit_renumbered: 0, "not once and in order";
+        abandoned_keys_unheld: 0, "a write of a closed connection is out of order";
+    }
     OF_RECEIPTS {
         deliveries_untold: 0, "a popped element comes twice";
         late_replies_unclaimed: 0, "a popped element comes twice";

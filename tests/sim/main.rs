@@ -64,6 +64,7 @@ mod pauses;
 mod pipelines;
 mod process;
 mod profile;
+mod proxied;
 mod receipts;
 mod recovery;
 mod redelivery;

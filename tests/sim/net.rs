@@ -147,7 +147,7 @@ impl Network for SimNetwork {
         Box::pin(async move {
             let stream = TcpStream::connect(address).await?;
             let peer = stream.peer_addr()?.ip();
-            Ok(Stream::Simulated(self.pausable(stream, peer)))
+            Ok(Stream::Boxed(self.pausable(stream, peer)))
         })
     }
 }

@@ -94,6 +94,8 @@ pub enum Scenario {
     Unanswered,
     /// Clients have resumable connections, which are cut beside random faults (`resuming.rs`).
     Resuming,
+    /// Applications share the proxy, whose links break while nodes pause and slots move (`proxied.rs`).
+    Proxied,
     /// Resumable connections quit while copies of their steps are on their way (`closing.rs`).
     Closing,
     /// Nodes stand still for a while (`pauses.rs`).
@@ -465,7 +467,10 @@ pub fn config(profile: &Profile) -> Config {
     let mut config = Config::dev(nodes, profile.shards, 1, PathBuf::from("unused")).expect("a valid config");
     if !matches!(
         profile.scenario,
-        Scenario::UsersCutOff | Scenario::Swarm { .. } | Scenario::Placement(Trouble::TwoSickNodes)
+        Scenario::UsersCutOff
+            | Scenario::Proxied
+            | Scenario::Swarm { .. }
+            | Scenario::Placement(Trouble::TwoSickNodes)
     ) {
         config.cluster.replication = nodes.into();
     }

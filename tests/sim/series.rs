@@ -337,6 +337,12 @@ series! {
             "pipelines given up after a commit", "pipelines given up before a commit",
             "writes abandoned", "pops abandoned"],
     }
+    OF_PROXIES: steps_through_the_proxy_run_once_and_in_order_at_any_node {
+        seeds: 3,
+        draw: Profile::draw_proxied,
+        events: ["pipelines through the proxy", "hundreds of routed steps", "links of the proxy reset", "tasks paused", "changes of shards",
+            "large values read slowly", "writes of closed connections"],
+    }
     OF_CLOSES: no_copy_of_a_step_runs_after_its_session_has_ended {
         seeds: 2,
         draw: Profile::draw_closing,

@@ -246,6 +246,7 @@ impl World<'_> {
             Scenario::Placement(trouble) => self.have_leaders_move(trouble),
             Scenario::Sparing(_, ailments) => self.have_the_spare_stopped(ailments),
             Scenario::Resuming => self.have_clients_resume(),
+            Scenario::Proxied => self.have_applications_share_a_proxy(),
             Scenario::Republished => self.have_commits_published_again(),
             Scenario::Closing => self.have_clients_quit(),
             Scenario::Pausing => self.have_nodes_paused(),

@@ -117,6 +117,16 @@ macro_rules! with_faults_of_transactions {
             SessionsShared "sessions-shared" "P4" Sessions;
             /// The first step of a resumable connection writes, so its session may end while another node has a copy of it.
             FirstStepWrites "first-step-writes" "P26" Nodes;
+            /// A lane sends more than the other end has room for.
+            WindowIgnored "window-ignored" "P29" Nodes;
+            /// A node goes on counting the steps of a session as if none had run elsewhere.
+            VisitKeepsNumber "visit-keeps-number" "P4" Nodes;
+            /// A guest runs a step with the login and the database that its connection had earlier.
+            GuestKeepsLogin "guest-keeps-login" "P29" Nodes;
+            /// The proxy takes a step that a guest hasn't answered for one that hasn't run.
+            LostVisitRenumbered "lost-visit-renumbered" "P4" Nodes;
+            /// The proxy lets a write pass an abandoned one with the same key.
+            AbandonedKeysUnheld "abandoned-keys-unheld" "P29" Nodes;
             /// A session ends although a write of its gateway has got no answer, and may still be executed.
             UnansweredWritesIgnored "unanswered-writes-ignored" "P26" Nodes;
             /// After the numbers of attempts have wrapped around, a refusal counts for later attempts too.

@@ -75,9 +75,9 @@ impl Network for Played {
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Stream>> {
         Box::pin(async move {
             let (ours, theirs) = tokio::io::duplex(64 << 10);
-            let theirs = Connection::over(Stream::Simulated(Box::new(theirs)));
+            let theirs = Connection::over(Stream::Boxed(Box::new(theirs)));
             tokio::spawn(self.clone().serve(address.into(), theirs));
-            Ok(Stream::Simulated(Box::new(ours)))
+            Ok(Stream::Boxed(Box::new(ours)))
         })
     }
 }

@@ -11,7 +11,7 @@ fn linked() -> (Link, DuplexStream) {
 
 fn linked_to(reach: Arc<Reach>) -> (Link, DuplexStream) {
     let (ours, node) = tokio::io::duplex(1 << 10);
-    let connection = Connection::over(Stream::Simulated(Box::new(ours)));
+    let connection = Connection::over(Stream::Boxed(Box::new(ours)));
     (Link::begin(connection, reach, "nowhere:1"), node)
 }
 

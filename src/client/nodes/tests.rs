@@ -13,7 +13,7 @@ fn nodes(addresses: &[&str]) -> Nodes {
 async fn a_home_is_left_for_a_node_that_is_linked() {
     let nodes = Arc::new(nodes(&["db1:7001", "db2:7001", "db3:7001"]));
     let (ours, _node) = tokio::io::duplex(1 << 10);
-    let connection = Connection::over(Stream::Simulated(Box::new(ours)));
+    let connection = Connection::over(Stream::Boxed(Box::new(ours)));
     let link = Link::begin(connection, reach(false), "db3:7001");
     nodes.table.write().places[2].links[Lane::Writes as usize] = Some(link);
     for _ in 0..2 {

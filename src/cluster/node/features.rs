@@ -131,6 +131,12 @@ impl Node {
         loan.deliver(key, self.router());
     }
 
+    /// As [`PubSub::is_unheard`].
+    #[must_use]
+    pub fn is_unheard(&self, message: &ChannelMessage) -> bool {
+        !self.replicates_messages() && self.pubsub().is_unheard(message, self.router())
+    }
+
     /// As [`PubSub::subscribers`].
     pub async fn subscribers(&self, message: &ChannelMessage) -> u64 {
         self.pubsub().subscribers(message, self.router()).await

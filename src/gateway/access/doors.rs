@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use super::accounts::{Accounts, Login};
 use super::attempts::Attempts;
 use super::check::Denied;
-use super::limits::{Limited, Limits, Usages};
+use super::limits::{Limited, Usages};
 use super::refusals::{Context, Refusal, Refusals, kept};
 use crate::catalogue::facts::{self, Fact};
 use quorate_base::Reply;
@@ -153,7 +153,7 @@ fn is_answered_when_cut_off(request: &[Bytes], known: &KnownUsers) -> bool {
 
 /// Protected mode lets `HELLO RESUMABLE` pass. A proxy or package would take a refusal for a failure of this node, and look for another
 /// until its deadline. Now its application gets the refusal of its first request.
-fn asks_for_steps(request: &[Bytes]) -> bool {
+pub(crate) fn asks_for_steps(request: &[Bytes]) -> bool {
     matches!(request, [name, word, ..] if name.eq_ignore_ascii_case(b"hello") && word.eq_ignore_ascii_case(b"resumable"))
 }
 
@@ -239,7 +239,7 @@ impl Doors {
     /// # Errors
     /// It is one too many.
     pub(crate) fn count(&self, login: &mut Login, request: &[Bytes]) -> Result<(), Refused> {
-        if login.account.user.limits == Limits::default() {
+        if !login.has_limits() {
             return Ok(());
         }
         // A client must always be able to log in as another user. If `MULTI` or `QUORATE ONCE` were refused, the commands that were sent
@@ -249,6 +249,14 @@ impl Doors {
             return Ok(());
         }
         self.usages.count(login).map_err(Refused::Limited)
+    }
+
+    /// Counts a connection towards the limit of its user, unless it counts already.
+    ///
+    /// # Errors
+    /// It is one too many.
+    pub(crate) fn count_connection(&self, login: &mut Login) -> Result<(), Refused> {
+        self.usages.count_connection(login).map_err(Refused::Limited)
     }
 
     /// Notes a login that has failed, of the client with this address and this line in `CLIENT LIST`.

@@ -70,6 +70,12 @@ impl Limits {
     }
 }
 
+impl Login {
+    pub(crate) fn has_limits(&self) -> bool {
+        self.account.user.limits != Limits::default()
+    }
+}
+
 /// What the connections of a user share: the beginning of a second, and the requests since then.
 #[derive(Debug)]
 struct Usage(Mutex<(Instant, u64)>);
@@ -111,17 +117,20 @@ impl Usages {
     /// # Errors
     /// The limit that it would exceed.
     pub(crate) fn count(&self, login: &mut Login) -> Result<(), Limited> {
-        let limits = login.account.user.limits;
-        if limits.connections == 0 && limits.requests == 0 {
-            return Ok(());
+        self.count_connection(login)?;
+        let most = login.account.user.limits.requests;
+        match &login.place {
+            Some(place) if most > 0 && !place.0.take(most) => Err(Limited::Requests),
+            _ => Ok(()),
         }
-        let place = match &login.place {
-            Some(place) => Arc::clone(place),
-            None => self.enter(&login.account)?,
-        };
-        let fits = limits.requests == 0 || place.0.take(limits.requests);
-        login.place = Some(place);
-        if fits { Ok(()) } else { Err(Limited::Requests) }
+    }
+
+    pub(super) fn count_connection(&self, login: &mut Login) -> Result<(), Limited> {
+        let limits = login.account.user.limits;
+        if login.place.is_none() && (limits.connections > 0 || limits.requests > 0) {
+            login.place = Some(self.enter(&login.account)?);
+        }
+        Ok(())
     }
 
     fn enter(&self, account: &Account) -> Result<Arc<ConnectionPermit>, Limited> {

@@ -9,7 +9,7 @@ use super::exec::execute;
 use super::run::{Running, STEPS_MAX};
 use super::{Item, only};
 use quorate_base::{Error, Mutant, Reply, mutant};
-use quorate_cluster::{ClientsNumber, Execution, Outcome, Transaction};
+use quorate_cluster::{ClientsNumber, Execution, Outcome, Sending, Transaction};
 use quorate_machine::commands::Sharing;
 use quorate_machine::{Command, Touches};
 
@@ -107,6 +107,13 @@ impl Running<'_> {
             .filter(|&at| !matches!(self.items[at], Item::Ready(_) | Item::Refused(_)))
             .collect();
         let has_refused = self.items.iter().any(|item| matches!(item, Item::Refused(_)));
+        // Messages that nobody would get have no effect, so they need no record: a later copy may still deliver them, once.
+        let is_unheard =
+            |&at: &usize| matches!(&self.items[at], Item::Publish(message) if self.node.is_unheard(message));
+        let is_first = number.sending == Sending::First && self.order.error.is_none() && !has_refused;
+        if is_first && places.iter().all(is_unheard) {
+            return self.hand_out(&places, vec![Reply::Int(0); places.len()]);
+        }
         let apart = || Error::Invalid("the commands can't run together".into());
         // Not marked as a pipeline: that may run only its first commands, and a retry under the same number couldn't tell how many.
         let request = Execution {

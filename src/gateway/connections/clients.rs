@@ -25,6 +25,7 @@ use quorate_base::Reply;
 use quorate_base::limits::LISTED_ROWS_MAX;
 use quorate_base::resp::Protocol;
 use quorate_cluster::{Inbox, OpenTransaction, OpenTransactions};
+use quorate_host::lanes::Purpose;
 use quorate_machine::commands::parse_i64;
 
 /// The part of a connection that other tasks can access.
@@ -38,6 +39,8 @@ pub(crate) struct Client {
     pub(super) certified: OnceLock<String>,
     /// If the client is behind a proxy: the address at which it has reached that. Empty for a Unix socket.
     proxy: OnceLock<String>,
+    /// Set if it is a lane of a link.
+    lane: OnceLock<Purpose>,
     /// Whether protected mode applies to it.
     pub is_exposed: AtomicBool,
     pub since: Instant,
@@ -164,6 +167,19 @@ impl Client {
         self.proxy.get().map(String::as_str)
     }
 
+    pub(crate) fn note_lane(&self, purpose: Purpose) {
+        self.lane.get_or_init(|| purpose);
+    }
+
+    pub(crate) fn is_lane(&self) -> bool {
+        self.lane.get().is_some()
+    }
+
+    /// Whether it runs single steps of a connection that is listed at another node.
+    pub(crate) fn is_guest(&self) -> bool {
+        self.lane.get() == Some(&Purpose::Guest)
+    }
+
     /// The most memory that waiting replies may take, by the user's rule `limit:replies`.
     #[must_use]
     pub(crate) fn replies_max(&self) -> usize {
@@ -217,7 +233,7 @@ impl Client {
             user: &seen.account.name,
             listens: seen.is_subscribed(),
         };
-        filters.select(&about, me)
+        !self.is_guest() && filters.select(&about, me)
     }
 
     /// The line of `CLIENT LIST`.
@@ -279,6 +295,7 @@ impl Clients {
             local_address,
             certified: OnceLock::new(),
             proxy: OnceLock::new(),
+            lane: OnceLock::new(),
             is_exposed: AtomicBool::new(false),
             since: now,
             buffers: Buffers::new(now),

@@ -448,7 +448,7 @@ mod tests {
         let (node, client_side) = tokio::io::duplex(SOCKET_BYTES);
         (
             Output::new(Arc::clone(all), client),
-            Stream::Simulated(Box::new(node)),
+            Stream::Boxed(Box::new(node)),
             client_side,
         )
     }
@@ -466,7 +466,7 @@ mod tests {
         let all = outputs();
         let (mut output, _, _) = client(&all);
         let (node, mut taker) = tokio::io::duplex(8 * TURN_BYTES);
-        let mut stream = Stream::Simulated(Box::new(node));
+        let mut stream = Stream::Boxed(Box::new(node));
         let values = [b'b', b'd', b'f'].map(|byte| Bytes::from(vec![byte; TURN_BYTES]));
         for (value, around) in values.iter().zip([b"a", b"c", b"e"]) {
             output.fresh.extend_from_slice(around);

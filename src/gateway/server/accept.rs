@@ -12,6 +12,7 @@ use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::lanes::Lanes;
 use super::starting::{ClientProtocol, Starting};
 use crate::connections::clients::Client;
 use crate::connections::limits::clients_max;
@@ -19,6 +20,7 @@ use crate::connections::reserve::{Place, Reserve};
 use crate::memcached;
 use crate::session::Session;
 use crate::shared::Shared;
+use quorate_cluster::Node;
 use quorate_host::files::{self, Caller, Throttle};
 use quorate_host::{Listener, Stream};
 
@@ -33,19 +35,55 @@ pub(crate) struct Accepting {
     memcached: Arc<memcached::Stats>,
     permits: Arc<Semaphore>,
     reserve: Arc<Reserve>,
+    pub(super) lanes: Arc<Lanes>,
+}
+
+/// What a socket tells about its client.
+pub(super) struct Origin {
+    pub address: SocketAddr,
+    /// The listener's address.
+    here: String,
+    descriptor: Option<i32>,
+    is_certified: bool,
+    certified_name: Option<String>,
+}
+
+impl Origin {
+    fn of(stream: &Stream, address: SocketAddr, here: String) -> Origin {
+        Origin {
+            address,
+            here,
+            descriptor: stream.descriptor(),
+            is_certified: stream.is_certified(),
+            certified_name: stream.certified_name(),
+        }
+    }
+
+    /// Gives a client what decides its first login.
+    pub(super) fn identify(&self, node: &Node, client: &Client) {
+        if let Some(name) = &self.certified_name {
+            client.certify(name.clone());
+        }
+        let is_exposed = node.config().access.protects_from(self.address.ip()) && !self.is_certified;
+        client.is_exposed.store(is_exposed, Ordering::Relaxed);
+    }
 }
 
 /// A connection that is listed as one of the node's clients.
-struct Entered {
+pub(super) struct Entered {
     shared: Arc<Shared>,
-    id: u64,
+    starting: Starting,
+    pub id: u64,
     address: SocketAddr,
-    /// `None`: it is beyond the limit, and doesn't count.
+    /// `None`: it is beyond the limit or a guest, and doesn't count.
     permit: Option<OwnedSemaphorePermit>,
 }
 
 impl Entered {
-    fn end(self, served: io::Result<()>) {
+    pub(super) fn end(self, served: io::Result<()>) {
+        if let Some(node) = self.starting.node() {
+            node.tracking().off(self.id);
+        }
         if let Err(e) = served {
             tracing::debug!(address = %self.address, "connection ended: {e}");
         }
@@ -65,6 +103,7 @@ impl Accepting {
             memcached: Arc::default(),
             permits: Arc::new(Semaphore::new(limit)),
             reserve: Arc::default(),
+            lanes: Arc::new(Lanes::new(limit)),
         }
     }
 
@@ -94,31 +133,60 @@ impl Accepting {
                 }
             };
             failing = false;
-            let (shared, permit) = (&self.shared, Arc::clone(&self.permits).try_acquire_owned());
-            let (permit, mut place) = (permit.ok().filter(|_| self.has_room(&stream)), None);
-            if permit.is_some() {
-                shared.stats.accepted.add(1);
-                shared.connections.fetch_add(1, Ordering::Relaxed);
-            } else {
+            let (permit, mut place) = (self.count_client(stream.descriptor()), None);
+            if permit.is_none() {
                 place = self.place_beyond_limit(stream.descriptor(), protocol).await;
                 if place.is_none() {
-                    shared.stats.refused.add(1);
+                    self.shared.stats.refused.add(1);
                     quorate_host::spawn(refuse(stream, protocol));
                     continue;
                 }
             }
-            let id = shared.next_client.fetch_add(1, Ordering::Relaxed);
-            let client = shared.clients.enter(id, address.to_string(), here.clone());
-            let descriptor = stream.descriptor().unwrap_or(-1);
-            client.buffers.descriptor.store(descriptor, Ordering::Relaxed);
-            let entered = Entered {
-                shared: Arc::clone(shared),
-                id,
-                address,
-                permit,
-            };
-            quorate_host::spawn(self.clone().begin(stream, entered, client, protocol, place));
+            let origin = Origin::of(&stream, address, here.clone());
+            let entered = self.enter(address, &origin, permit);
+            quorate_host::spawn(self.clone().begin(stream, origin, entered, protocol, place));
         }
+    }
+
+    /// Counts a further client, if there is room for it.
+    pub(super) fn count_client(&self, descriptor: Option<i32>) -> Option<OwnedSemaphorePermit> {
+        // The permits enforce only the configured limit.
+        let most = self.starting.node().map_or_else(files::clients_max, clients_max);
+        let has_room = self.shared.connections.load(Ordering::Relaxed) < most
+            && files::leaves_enough(descriptor, Caller::Client);
+        let permit = Arc::clone(&self.permits)
+            .try_acquire_owned()
+            .ok()
+            .filter(|_| has_room)?;
+        self.shared.stats.accepted.add(1);
+        self.shared.connections.fetch_add(1, Ordering::Relaxed);
+        Some(permit)
+    }
+
+    /// Lists a connection under this address.
+    pub(super) fn enter(
+        &self,
+        address: SocketAddr,
+        origin: &Origin,
+        permit: Option<OwnedSemaphorePermit>,
+    ) -> (Entered, Arc<Client>) {
+        let id = self.shared.next_client.fetch_add(1, Ordering::Relaxed);
+        let client = self
+            .shared
+            .clients
+            .enter(id, address.to_string(), origin.here.clone());
+        client
+            .buffers
+            .descriptor
+            .store(origin.descriptor.unwrap_or(-1), Ordering::Relaxed);
+        let entered = Entered {
+            shared: Arc::clone(&self.shared),
+            starting: self.starting.clone(),
+            id,
+            address,
+            permit,
+        };
+        (entered, client)
     }
 
     /// Starts the session of a connection, once the node serves clients. That is a task of its own, since each request would otherwise
@@ -126,8 +194,8 @@ impl Accepting {
     async fn begin(
         self,
         mut stream: Stream,
-        entered: Entered,
-        client: Arc<Client>,
+        origin: Origin,
+        (entered, client): (Entered, Arc<Client>),
         protocol: ClientProtocol,
         place: Option<Place>,
     ) {
@@ -138,26 +206,25 @@ impl Accepting {
         if let Err(e) = stream.keep_alive(node.settings().tcp_keepalive()) {
             tracing::debug!("no keepalive: {e}");
         }
-        if let Some(name) = stream.certified_name() {
-            client.certify(name);
-        }
-        let is_exposed = node.config().access.protects_from(entered.address.ip()) && !stream.is_certified();
-        client.is_exposed.store(is_exposed, Ordering::Relaxed);
-        let (tracking, id) = (node.tracking().clone(), entered.id);
-        let end = move |served| {
-            tracking.off(id);
-            entered.end(served);
-        };
-        let session = |node, client| Session::new(node, Arc::clone(&self.shared), id, client);
+        origin.identify(&node, &client);
+        let session = |client| Session::new(node.clone(), Arc::clone(&self.shared), entered.id, client);
         let session = match protocol {
-            ClientProtocol::Redis => session(node, client).beyond_limit(place),
-            ClientProtocol::RedisCluster => session(node, client).in_cluster_mode(),
+            ClientProtocol::Redis => session(client).beyond_limit(place),
+            ClientProtocol::RedisCluster => session(client).in_cluster_mode(),
             ClientProtocol::Memcached => {
                 let session = memcached::Session::new(node, self.shared, self.memcached, client);
-                return drop(quorate_host::spawn(session.serve(stream).map(end)));
+                return drop(quorate_host::spawn(
+                    session.serve(stream).map(|served| entered.end(served)),
+                ));
             }
         };
-        quorate_host::spawn(session.serve(stream).map(end));
+        quorate_host::spawn(session.serve(stream).map(move |served| {
+            entered.end(served.map(|link| {
+                if let Some(stream) = link {
+                    quorate_host::spawn(self.serve_link(node, stream, origin));
+                }
+            }));
+        }));
     }
 
     /// Waits for a place, if the connection may be an operator's. Further ones stay in the kernel's queue meanwhile.
@@ -168,13 +235,6 @@ impl Accepting {
         }
         self.reserve.enter().await
     }
-
-    fn has_room(&self, stream: &Stream) -> bool {
-        // The permits enforce only the configured limit.
-        let most = self.starting.node().map_or_else(files::clients_max, clients_max);
-        self.shared.connections.load(Ordering::Relaxed) < most
-            && files::leaves_enough(stream.descriptor(), Caller::Client)
-    }
 }
 
 /// Whether `accept` has failed only because its client is gone.
@@ -182,7 +242,7 @@ pub(super) fn is_hang_up(error: &io::Error) -> bool {
     [ErrorKind::ConnectionAborted, ErrorKind::ConnectionReset].contains(&error.kind())
 }
 
-async fn refuse(mut stream: Stream, protocol: ClientProtocol) {
+pub(super) async fn refuse(mut stream: Stream, protocol: ClientProtocol) {
     let why: &[u8] = match protocol {
         ClientProtocol::Redis | ClientProtocol::RedisCluster => b"-ERR max number of clients reached\r\n",
         ClientProtocol::Memcached => b"ERROR Too many open connections\r\n",

@@ -5,6 +5,7 @@ mod admin;
 mod checks;
 mod configuring;
 mod exposed;
+mod lanes;
 mod listening;
 mod metrics;
 mod node;

@@ -139,8 +139,11 @@ impl Session {
 
     pub(super) fn check_rights(&mut self, request: &[Bytes]) -> Result<(), Refused> {
         let context = self.context();
-        let admitted = self.admit(request, context);
-        let counted = admitted.and_then(|()| self.shared.doors.count(&mut self.state.login, request));
+        let mut counted = self.admit(request, context);
+        // A guest's connection counts at its home.
+        if counted.is_ok() && !self.client.is_guest() {
+            counted = self.shared.doors.count(&mut self.state.login, request);
+        }
         counted.inspect_err(|refused| {
             let is_numbered = self.order.number.is_some();
             if (is_numbered || refused.is_temporary())

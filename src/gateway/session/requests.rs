@@ -63,6 +63,8 @@ pub(crate) struct Session {
     /// Set by `HELLO RESUMABLE`. After its reply, the output is framed.
     pub(super) setters: Option<Box<Setters>>,
     pub(super) is_framed: bool,
+    /// Set by `HELLO RESUMABLE LANES`. After its reply, the connection is a link.
+    pub(super) becomes_link: bool,
     /// Whether its greeting is that of the Rust client or a package of 0.4.0; see `pinning.rs`.
     pub(super) may_be_client_of_0_4: bool,
     /// Set only if the connection was accepted beyond the connection limit, for operators (`screening.rs`).
@@ -100,6 +102,7 @@ impl Session {
             blocked: None,
             setters: None,
             is_framed: false,
+            becomes_link: false,
             may_be_client_of_0_4: false,
             place: None,
         }

@@ -1,7 +1,9 @@
-//! The part of a session that only a connection beyond the limit needs (`connections/reserve.rs`).
+//! The part of a session that only a connection that doesn't count as a client needs: one beyond the limit (`connections/reserve.rs`), or a
+//! guest.
 
 use super::requests::Session;
 use super::socket::Requests;
+use crate::access::doors::asks_for_steps;
 use crate::connections::reserve::{Place, Screened, TOO_MANY};
 use quorate_base::Reply;
 
@@ -15,6 +17,13 @@ impl Session {
 
     /// Removes the requests that may not run. Returns the error with which the connection then ends.
     pub(super) fn screen(&mut self, requests: &mut Requests) -> Option<String> {
+        // Otherwise any client could evade the limit as a guest.
+        if self.client.is_guest()
+            && !(requests.len() <= 1 && requests.iter().all(|request| asks_for_steps(request)))
+        {
+            requests.clear();
+            return Some("ERR a guest's lane has to begin with HELLO RESUMABLE".into());
+        }
         match self.place.as_mut()?.screen(requests) {
             Screened::Passed => None,
             Screened::Warned => {

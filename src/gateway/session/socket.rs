@@ -46,11 +46,11 @@ pub(crate) enum Stop {
 }
 
 impl Session {
-    /// Serves the connection until either side closes it.
+    /// Serves the connection until either side closes it. Returns it if it has become a proxy's link instead.
     ///
     /// # Errors
     /// Errors of the socket.
-    pub(crate) async fn serve(mut self, mut stream: Stream) -> io::Result<()> {
+    pub(crate) async fn serve(mut self, mut stream: Stream) -> io::Result<Option<Stream>> {
         let (mut input, mut requests) = (Input::new(), VecDeque::new());
         let mut hang_up = HangUp::new(
             self.node.clone(),
@@ -66,7 +66,7 @@ impl Session {
             failed = self.screen(&mut requests).or(failed);
             // Run nothing for a killed client, or while the node stops. `read` notices that only when the socket is idle.
             if self.client.has_to_end() {
-                return self.replies.out.end(&mut stream).await;
+                return self.replies.out.end(&mut stream).await.map(|()| None);
             }
             let (mut has_none, began) = (requests.is_empty(), Instant::now());
             let mut now = Some(began);
@@ -86,11 +86,11 @@ impl Session {
                     && !Box::pin(self.go_on(stop, requests.is_empty(), &mut stream, &mut input, &mut hang_up))
                         .await?
                 {
-                    return self.replies.out.end(&mut stream).await;
+                    return self.replies.out.end(&mut stream).await.map(|()| None);
                 }
             }
-            if self.setters.is_some() {
-                return Box::pin(self.serve_steps(stream, input, hang_up)).await;
+            if self.setters.is_some() || self.becomes_link {
+                return Box::pin(self.change_protocol(stream, input, hang_up)).await;
             }
             let read_ahead = hang_up.take_read();
             self.end_round(read_ahead, failed);
@@ -110,7 +110,7 @@ impl Session {
             // The buffer may have complete requests beyond the size of a burst. Waiting for the socket would stall them.
             let needs_more = has_none || input.buffer.is_empty();
             if self.replies.is_closing() || (needs_more && !self.read(&mut stream, &mut input).await?) {
-                return Box::pin(self.leave(&mut stream)).await;
+                return Box::pin(self.leave(&mut stream)).await.map(|()| None);
             }
             requeue().await;
         }

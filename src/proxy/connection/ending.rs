@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Connection, Way};
-use crate::requests::{Requests, first_blocking, may_write, mutes};
+use crate::requests::{Requests, first_blocking, mutes, written_keys};
 use crate::unsettled::{Ticket, give_receipt};
 
 /// An application has given up if it closes when nothing has moved for so long,
@@ -79,8 +79,10 @@ impl Connection {
             return Err(End::Closed);
         }
         self.phase = Phase::Draining(now);
-        self.ticket =
-            may_write(&[&self.session.sent, &self.application.queued]).then(|| Ticket::take(&self.shared));
+        self.ticket = Ticket::take(
+            &self.shared,
+            written_keys(&[&self.session.sent, &self.application.queued]),
+        );
         Ok(())
     }
 
@@ -136,11 +138,11 @@ impl Connection {
     }
 
     pub(super) fn check_memory(&mut self) -> Result<(), End> {
-        let of_link = match &self.way {
-            Way::Linked(link) => link.input.len() + link.output.len(),
+        let of_lane = match &self.way {
+            Way::Linked(lane) => lane.input.len() + lane.output.len(),
             Way::Dialling(_) => 0,
         };
-        let own = self.application.bytes() + self.session.sent.len() + of_link;
+        let own = self.application.bytes() + self.session.sent.len() + of_lane;
         let (has_grown, all) = (own > self.memory.get(), self.memory.set(own));
         if has_grown && own > MODEST_BYTES && all > self.shared.buffers_max {
             let why = "the proxy's buffers are full: read the replies of a long pipeline while you send it, or raise --max-buffers";
@@ -199,7 +201,8 @@ impl Connection {
         let abandons = is_in_doubt && !matches!(end, End::Failed(_));
         // Before the application hears of the end, so that its next write waits.
         let ticket = self.ticket.take().filter(|_| abandons);
-        let ticket = ticket.or_else(|| abandons.then(|| Ticket::take(&self.shared)));
+        let take = || Ticket::take(&self.shared, written_keys(&[self.session.step()]));
+        let ticket = ticket.or_else(|| abandons.then(take).flatten());
         if let End::Failed(why) | End::GivenUp(why) = &end {
             self.refuse_requests(why, is_in_doubt);
         }
@@ -209,18 +212,24 @@ impl Connection {
             application,
             mut session,
             way,
-            node,
+            mut visits,
+            mut node,
             mut memory,
             ..
         } = self;
         let mut quitting = None;
-        // This closes the link, unless its `END` is needed.
-        if let (Way::Linked(mut link), End::Closed) = (way, &end) {
-            let has_quit = session.quit(&mut link.output);
-            // An idle socket has room for it.
-            poll_fn(|cx| Poll::Ready(link.send(cx))).await;
-            quitting = (has_quit && owes_receipt).then_some(link);
+        // This closes the lanes, unless the `END` of the current one is needed.
+        if let Way::Linked(mut lane) = way {
+            node = Some(lane.seat.address().into());
+            let parked = visits.parked.iter_mut().map(Box::as_mut);
+            let has_quit = matches!(end, End::Closed) && session.quit(parked.chain([lane.as_mut()]));
+            for lane in visits.parked.iter_mut().chain([&mut lane]).filter(|_| has_quit) {
+                // An idle lane has room for it.
+                poll_fn(|cx| Poll::Ready(lane.send(cx))).await;
+            }
+            quitting = (has_quit && owes_receipt).then_some(lane);
         }
+        visits.end(&shared.visitors);
         memory.set(application.bytes() + session.sent.len());
         let settling = async {
             match (ticket, node) {

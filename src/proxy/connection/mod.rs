@@ -1,9 +1,10 @@
 //! Serves one connection of an application: moves its requests into steps, and goes from node to node. `ending.rs` says when that is over.
 //!
-//! One task polls both sockets and one timer. It always looks at the application first: once that has given up, no frame may be applied,
+//! One task polls the socket, the current lane and one timer. It always looks at the application first: once that has given up, no frame may be applied,
 //! because the node can put a popped element back only as long as the step's number is the session's last.
 
 mod ending;
+mod visits;
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -14,22 +15,28 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use self::ending::{End, Phase};
+pub(crate) use self::visits::Visitors;
+use self::visits::{GUEST_SILENCE, Visits};
 use crate::Shared;
 use crate::application::Application;
-use crate::link::{Link, PAUSE, SILENCE};
 use crate::metrics::Share;
+use crate::node_lane::{NodeLane, PAUSE, SILENCE};
 use crate::nodes::Start;
-use crate::requests::may_write;
-use crate::session::{Frame, PIECE_BYTES, Session};
+use crate::requests::{ANY_KEY, written_keys};
+use crate::session::{Frame, Knows, PIECE_BYTES, Session};
 use crate::unsettled::{Ticket, earlier_ones};
+use quorate_host::lanes::Purpose;
 use quorate_host::{BoxFuture, Duplex};
 
 /// If the application sends nothing for so long after a pop, an empty step confirms that it has the elements.
 const RECEIPT: Duration = Duration::from_millis(2);
 
+/// A step with more bytes is taken to write any key, since each of its pieces would be parsed again.
+const PARSED_BYTES: usize = 2 << 20;
+
 enum Way {
-    Dialling(BoxFuture<'static, Result<Link, String>>),
-    Linked(Link),
+    Dialling(BoxFuture<'static, Result<Box<NodeLane>, String>>),
+    Linked(Box<NodeLane>),
 }
 
 /// Requests that wait for the writes of closed connections.
@@ -52,13 +59,14 @@ struct Connection {
     application: Application,
     session: Session,
     way: Way,
-    /// The address of its last link.
+    visits: Visits,
+    /// The address of its last home.
     node: Option<String>,
     held: Option<Held>,
     failing: Option<Failing>,
     phase: Phase,
     ticket: Option<Ticket>,
-    /// When a byte has last moved on the link.
+    /// When a byte has last moved on the lane.
     moved_at: Instant,
     /// Since when the oldest request has been waiting without any progress.
     waits_since: Instant,
@@ -74,7 +82,7 @@ fn dial(shared: &Arc<Shared>, proxy: &Arc<str>, start: Start, pauses: bool) -> W
         if pauses {
             sleep(PAUSE).await;
         }
-        shared.nodes.connect(&start, &proxy).await
+        shared.nodes.connect(&start, &proxy, Purpose::Client).await
     }))
 }
 
@@ -84,6 +92,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: Box<dyn Duplex>, proxy: A
         application: Application::new(socket),
         session: Session::new(),
         way: dial(&shared, &proxy, Start::Spread(None), false),
+        visits: Visits::new(now),
         node: None,
         held: None,
         failing: None,
@@ -154,20 +163,20 @@ impl Connection {
     }
 
     fn take_from_node(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
-        let link = match &mut self.way {
+        let lane = match &mut self.way {
             Way::Dialling(dialling) => {
                 let Poll::Ready(dialled) = dialling.as_mut().poll(cx) else {
                     return Ok(false);
                 };
                 return self.resume(dialled, now).map(|()| true);
             }
-            Way::Linked(link) => link,
+            Way::Linked(lane) => lane,
         };
         if self.application.is_behind() {
             self.moved_at = now;
             return Ok(false);
         }
-        let failure = match link.receive(cx) {
+        let failure = match lane.receive(cx) {
             Ok(false) => return Ok(false),
             Ok(true) => self.take_frames(now)?,
             Err(error) => Err(error.to_string()),
@@ -176,36 +185,36 @@ impl Connection {
         failure.or_else(|why| self.fail(&why, now)).map(|()| true)
     }
 
-    fn resume(&mut self, dialled: Result<Link, String>, now: Instant) -> Result<(), End> {
+    fn resume(&mut self, dialled: Result<Box<NodeLane>, String>, now: Instant) -> Result<(), End> {
         if self.shared.nodes.has_left(self.session.cluster.as_ref()) {
             return Err(End::GivenUp(
                 "another cluster has replaced this connection's".into(),
             ));
         }
-        let mut link = match dialled {
-            Ok(link) => link,
+        let mut lane = match dialled {
+            Ok(lane) => lane,
             Err(why) => return self.fail(&why, now),
         };
-        self.session.cluster = Some(link.cluster.clone());
-        self.session.resume("STEP", &mut link.output);
-        (self.node, self.moved_at) = (Some(link.seat.address().into()), now);
-        self.way = Way::Linked(link);
+        self.session.cluster = Some(lane.cluster.clone());
+        self.session.resume("STEP", &mut lane);
+        (self.node, self.moved_at) = (Some(lane.seat.address().into()), now);
+        self.way = Way::Linked(lane);
         Ok(())
     }
 
-    /// The inner error is why the link has to be left.
+    /// The inner error is why the lane has to be left.
     fn take_frames(&mut self, now: Instant) -> Result<Result<(), String>, End> {
-        let Way::Linked(link) = &mut self.way else {
+        let Way::Linked(lane) = &mut self.way else {
             return Ok(Ok(()));
         };
         loop {
-            let frame = match Frame::first(&link.input) {
+            let frame = match Frame::first(&lane.input) {
                 Ok(Some(frame)) => frame,
                 other => return Ok(other.map(drop)),
             };
             match frame.kind {
                 b"DONE" => {
-                    let outlook = std::mem::take(&mut link.outlook);
+                    let outlook = std::mem::take(&mut lane.outlook);
                     if let Err(why) = self.session.end_step(&frame, outlook.taken) {
                         return Ok(Err(why));
                     }
@@ -219,7 +228,7 @@ impl Connection {
                         self.application.reply(frame.data);
                     }
                     if let Some(state) = failed_state {
-                        self.session.stay_behind_failure(state, &mut link.output);
+                        self.session.stay_behind_failure(state, &mut lane.output);
                     }
                     self.failing = None;
                     if frame.makes_progress() {
@@ -227,25 +236,41 @@ impl Connection {
                     }
                 }
                 b"LENT" => self.session.note_loans(),
-                b"TAKES" => link.outlook.taken = Some(frame.consumed),
-                b"HOLD" => link.outlook.failed_state = Some(frame.state.to_vec()),
+                b"TAKES" => lane.outlook.taken = Some(frame.consumed),
+                b"HOLD" => lane.outlook.failed_state = Some(frame.state.to_vec()),
                 b"PUSH" => self.application.push(frame.data),
-                b"NODES" => self.shared.nodes.learn(&link.cluster, frame.data),
+                b"ROAM" => {
+                    self.shared.nodes.learn(lane, &frame);
+                    // A guest keeps the id for which it was opened, even if its address leads elsewhere, or it would be opened again.
+                    (lane.node, lane.may_roam) = (lane.node.or(Some(frame.consumed as u64)), frame.more);
+                }
                 b"END" => {
                     self.application.reply(frame.data);
                     return Err(End::Ended);
                 }
+                b"FAIL" if lane.seat.is_guest => {
+                    self.visits.stay_at_home();
+                    return Ok(Err(String::from_utf8_lossy(frame.data).into()));
+                }
                 b"FAIL" => return Err(End::Failed(String::from_utf8_lossy(frame.data).into())),
-                _ => {}
+                _ => self.shared.nodes.learn(lane, &frame),
             }
-            link.input.remove(frame.bytes);
+            lane.input.remove(frame.bytes);
         }
     }
 
     /// Goes on at another node.
     fn fail(&mut self, why: &str, now: Instant) -> Result<(), End> {
+        let may_go_on = match self.phase {
+            // Its application has left, and may have written newer values by the time a node is found.
+            Phase::Draining(_) => Err(End::Closed),
+            _ => Ok(()),
+        };
+        if self.leave_guest(why, now) {
+            return may_go_on;
+        }
         let last = match &self.way {
-            Way::Linked(link) => format!("{}: {why}", link.seat.address()),
+            Way::Linked(lane) => format!("{}: {why}", lane.seat.address()),
             Way::Dialling(_) => why.into(),
         };
         let earlier = self.failing.as_ref().map(|failing| failing.since);
@@ -262,11 +287,7 @@ impl Connection {
             last,
         });
         self.way = dial(&self.shared, &self.proxy, start, earlier.is_some());
-        match self.phase {
-            // Its application has left, and may have written newer values by the time a node is found.
-            Phase::Draining(_) => Err(End::Closed),
-            _ => Ok(()),
-        }
+        may_go_on
     }
 
     fn give_to_node(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
@@ -276,19 +297,31 @@ impl Connection {
             (true, false) => self.next_piece(cx, now),
             (false, _) => None,
         };
-        let Way::Linked(link) = &mut self.way else {
+        if let Some(bytes) = bytes {
+            self.open_step(cx, bytes, now);
+        }
+        let Way::Linked(lane) = &mut self.way else {
             return false;
         };
-        if let Some(bytes) = bytes {
-            self.session
-                .open_step(&self.application.queued[..bytes], &mut link.output);
-            self.application.take(bytes, now);
-        }
-        let has_moved = link.send(cx) || bytes.is_some();
+        let has_moved = lane.send(cx) || bytes.is_some();
         if has_moved {
             self.moved_at = now;
         }
         has_moved
+    }
+
+    /// Gives so many of the queued bytes to the best node, unless a failure has to be dealt with first.
+    fn open_step(&mut self, cx: &mut Context<'_>, bytes: usize, now: Instant) {
+        if self.choose_lane(cx, bytes, now)
+            && let Way::Linked(lane) = &mut self.way
+        {
+            if lane.node.is_some() && lane.knows != Knows::Nothing {
+                self.shared.nodes.ask_for_routes(lane, now);
+            }
+            self.session.open_step(&self.application.queued[..bytes], lane);
+            self.application.take(bytes, now);
+            lane.used_at = now;
+        }
     }
 
     /// How many of the queued bytes the next step may take now.
@@ -298,12 +331,15 @@ impl Connection {
         }
         if self.held.is_none() {
             let bytes = self.application.queued.len().min(PIECE_BYTES);
-            if self.shared.unsettled.count() == 0
-                || !may_write(&[&self.session.sent, &self.application.queued[..bytes]])
-            {
+            if self.shared.unsettled.count() == 0 {
                 return Some(bytes);
             }
-            let earlier_ones = Box::pin(earlier_ones(Arc::clone(&self.shared), self.ticket.as_ref()));
+            let keys = if self.session.sent.len() > PARSED_BYTES {
+                [ANY_KEY].into()
+            } else {
+                written_keys(&[&self.session.sent, &self.application.queued[..bytes]])
+            };
+            let earlier_ones = Box::pin(earlier_ones(Arc::clone(&self.shared), self.ticket.as_ref(), keys));
             self.held = Some(Held {
                 bytes,
                 since: now,
@@ -317,16 +353,21 @@ impl Connection {
     /// Acts on the time limits that have passed, and sets the timer for the next one. Returns whether anything has happened.
     fn check_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
         let is_due = self.session.owes_receipt() && !self.session.is_open && !self.application.is_behind();
-        let silent_at = self.moved_at + if is_due { RECEIPT } else { SILENCE };
-        if let Way::Linked(link) = &mut self.way
+        let patience = match &self.way {
+            _ if is_due => RECEIPT,
+            Way::Linked(lane) if lane.seat.is_guest && self.session.is_open => GUEST_SILENCE,
+            _ => SILENCE,
+        };
+        let silent_at = self.moved_at + patience;
+        if let Way::Linked(lane) = &mut self.way
             && silent_at <= now
         {
             if self.session.is_open {
-                link.seat.avoid("it is silent");
+                lane.seat.place.avoid(&"it is silent");
                 self.fail("the node is silent", now)?;
             } else {
                 // Otherwise a subscriber would never notice that its node hangs.
-                self.session.open_step(b"", &mut link.output);
+                self.open_step(cx, 0, now);
             }
             self.moved_at = now;
             return Ok(true);
@@ -345,6 +386,7 @@ impl Connection {
         // Setting the timer for each request would cost more than to be woken early now and then.
         if self.timer.is_elapsed() || next < self.timer.deadline() {
             self.timer.as_mut().reset(next);
+            self.close_unused_guests(now);
         }
         Ok(self.timer.as_mut().poll(cx).is_ready())
     }

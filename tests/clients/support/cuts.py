@@ -9,6 +9,8 @@ import re
 import threading
 from collections.abc import Callable
 
+from support.lanes import serve_lanes
+
 PIECE_MAX = 512 << 10
 # Each connection gets one, since clients must skip kinds that they don't know.
 UNKNOWN_FRAME = b"+LATER 1 1 2 3\r\nssddd"
@@ -50,11 +52,19 @@ def encode(words):
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
 
 
-class Link:
-    """A client's connection to a proxy, with the proxy's connection to its node."""
+async def read_message(reader):
+    words = []
+    for _ in range(int((await reader.readuntil())[1:])):
+        size = int((await reader.readuntil())[1:])
+        words.append((await reader.readexactly(size + 2))[:-2])
+    return words
 
-    def __init__(self, network, proxy, client, node):
-        self.network, self.proxy = network, proxy
+
+class Link:
+    """A client's connection or lane to a proxy, with the proxy's connection to its node."""
+
+    def __init__(self, network, proxy, client, node, is_guest):
+        self.network, self.proxy, self.is_guest = network, proxy, is_guest
         (self.from_client, self.to_client), (self.from_node, self.to_node) = client, node
         self.session, self.number, self.sent = None, 0, b""
         self.is_open = self.is_cut = False
@@ -62,8 +72,8 @@ class Link:
         self.begins = 0  # the pieces with a BEGIN
         self.task = asyncio.current_task()
 
-    async def run(self):
-        tasks = [asyncio.create_task(self.requests()), asyncio.create_task(self.replies())]
+    async def run(self, hello):
+        tasks = [asyncio.create_task(self.requests(hello)), asyncio.create_task(self.replies())]
         try:
             done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
             for error in (task.exception() for task in done):
@@ -75,11 +85,10 @@ class Link:
             self.to_node.close()
 
     async def message(self):
-        words = []
-        for _ in range(int((await self.from_client.readuntil())[1:])):
-            size = int((await self.from_client.readuntil())[1:])
-            words.append((await self.from_client.readexactly(size + 2))[:-2])
-        self.proxy.heard.append(words[0])
+        words = await read_message(self.from_client)
+        # The nodes tell no routes without lanes, so a guest only settles steps and looks for nodes.
+        if not self.is_guest or words[0] in (b"REPLACES", b"ABANDON"):
+            self.proxy.heard.append(words[0])
         return words
 
     def cut_place(self, is_request, commands):
@@ -94,8 +103,7 @@ class Link:
         cuts.then(self)
         return cuts.place
 
-    async def requests(self):
-        hello = await self.message()
+    async def requests(self, hello):
         assert hello[:2] == [b"HELLO", b"RESUMABLE"] and hello[2:3] in ([], [b"PROXY"]), f"the first message is {hello}"
         if self.proxy.is_starting:
             self.to_client.write(b"-CLUSTERDOWN no shard has a leader\r\n")
@@ -116,7 +124,7 @@ class Link:
         """Returns whether the connection goes on."""
         assert len(piece) <= PIECE_MAX, f"a piece has {len(piece)} bytes"
         assert not self.is_open, f"{kind} while step {self.number} is open"
-        if kind == b"BEHIND":
+        if kind in (b"BEHIND", b"ROUTES"):
             self.to_node.write(encode([kind, piece]))
             return True
         if kind == b"ABANDON":
@@ -193,13 +201,19 @@ class Proxy:
         self.server = network.run(asyncio.start_server(self.serve, "127.0.0.1", 0, ssl=as_server))
         self.address = f"127.0.0.1:{self.server.sockets[0].getsockname()[1]}"
 
-    async def serve(self, reader, writer):
-        with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError):
-            if not self.is_down:
-                node = await asyncio.open_connection("127.0.0.1", self.target, ssl=self.as_client)
-                link = Link(self.network, self, (reader, writer), node)
-                self.network.links.append(link)
-                await link.run()
+    async def serve(self, reader, writer, is_guest=False):
+        with contextlib.closing(writer), contextlib.suppress(asyncio.CancelledError, OSError, EOFError):
+            if self.is_down:
+                return
+            hello = await read_message(reader)
+            self.heard.append(hello[0])
+            if hello[2:] == [b"LANES"]:
+                await serve_lanes(reader, writer, self.serve)
+                return
+            node = await asyncio.open_connection("127.0.0.1", self.target, ssl=self.as_client)
+            link = Link(self.network, self, (reader, writer), node, is_guest)
+            (self.network.guests if is_guest else self.network.links).append(link)
+            await link.run(hello)
 
 
 class Network:
@@ -209,7 +223,7 @@ class Network:
     threading.Thread(target=loop.run_forever, daemon=True).start()
 
     def __init__(self, cluster, tls=False):
-        self.cuts, self.links, self.violations = None, [], []
+        self.cuts, self.links, self.guests, self.violations = None, [], [], []
         self.banned = set()  # sessions whose steps reach no node
         self.refuses_abandons = False
         self.ended = []  # the steps that have got END
@@ -277,5 +291,5 @@ class Network:
     def close(self):
         for proxy in self.proxies:
             self.loop.call_soon_threadsafe(proxy.server.close)
-        for link in self.links:
+        for link in self.links + self.guests:
             self.loop.call_soon_threadsafe(link.task.cancel)

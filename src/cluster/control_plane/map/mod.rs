@@ -9,5 +9,5 @@ pub(crate) mod view;
 pub use self::leaders::leaders;
 pub use self::plan::{known_plan, plan};
 pub use self::shards::{give_slots, set_auto_shards, set_shards, shards, stop_slots};
-pub use self::topology::{client_addresses, routes, topology};
+pub use self::topology::{client_address, client_addresses, routes, topology};
 pub use self::view::{change_map, known_nodes, nodes, read_map};

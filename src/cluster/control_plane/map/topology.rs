@@ -279,14 +279,14 @@ fn reached_at(listens: &str, peer: &str) -> Option<(String, u16)> {
 /// Where clients reach the nodes, as `host:port`.
 #[must_use]
 pub fn client_addresses(map: &ClusterMap) -> Vec<String> {
-    let places = map
-        .nodes
-        .values()
-        .filter_map(|member| reached_at(&member.client, &member.peer));
-    places
-        .filter(|(host, _)| !host.is_empty())
-        .map(|(host, port)| quorate_base::host_port(&host, port))
-        .collect()
+    map.nodes.values().filter_map(client_address).collect()
+}
+
+/// `None` if the node has no address that others could use.
+#[must_use]
+pub fn client_address(member: &Member) -> Option<String> {
+    let (host, port) = reached_at(&member.client, &member.peer)?;
+    (!host.is_empty()).then(|| quorate_base::host_port(&host, port))
 }
 
 /// The host, without brackets, and the port.

@@ -87,15 +87,27 @@ impl Planner {
     /// of their coordinator.
     #[must_use]
     pub fn can_transact(&self, shards: &BTreeSet<u16>) -> bool {
-        let (linked, map) = (self.router.linked(), self.router.map().get());
-        let has_majority = |group: GroupId| {
-            let replicas = map.groups.get(&group).map_or(&[][..], Vec::as_slice);
-            let is_there = |node: &&NodeId| **node == self.router.me() || linked.contains(node);
-            2 * replicas.iter().filter(is_there).count() > replicas.len()
-        };
-        let serves = |&shard: &u16| self.has_leader(shard) && has_majority(GroupId::Shard(shard));
-        shards.iter().all(serves)
-            && has_majority(self.coordinator_near(shards.iter().copied(), self.router.me(), 0))
+        let linked = self.router.linked();
+        let serves =
+            |&shard: &u16| self.has_leader(shard) && self.has_majority(GroupId::Shard(shard), &linked);
+        let coordinator = self.coordinator_near(shards.iter().copied(), self.router.me(), 0);
+        shards.iter().all(serves) && self.has_majority(coordinator, &linked)
+    }
+
+    fn has_majority(&self, group: GroupId, linked: &[NodeId]) -> bool {
+        let map = self.router.map().get();
+        let replicas = map.groups.get(&group).map_or(&[][..], Vec::as_slice);
+        let is_there = |node: &&NodeId| **node == self.router.me() || linked.contains(node);
+        2 * replicas.iter().filter(is_there).count() > replicas.len()
+    }
+
+    /// Whether this node reaches no majority of the coordinator of a client's number, while other numbers would do better.
+    #[must_use]
+    pub fn has_better_numbers(&self, id: RequestId) -> bool {
+        let linked = self.router.linked();
+        let serves = |coordinator| self.has_majority(coordinator, &linked);
+        let mut all = (0..self.config.cluster.coordinators).map(GroupId::Coordinator);
+        !serves(self.coordinator_of(id)) && all.any(serves)
     }
 
     /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.

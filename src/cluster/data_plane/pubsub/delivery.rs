@@ -205,6 +205,12 @@ impl PubSub {
         (reached, unknown)
     }
 
+    /// Whether delivering a message would do nothing. A node without a link would be told later that it has missed one.
+    pub(crate) fn is_unheard(&self, message: &ChannelMessage, router: &Router) -> bool {
+        self.known_subscribers(message, router) == (0, Vec::new())
+            && others(router).values().all(|is_linked| *is_linked)
+    }
+
     /// How many subscribers a message would reach.
     pub(crate) async fn subscribers(&self, message: &ChannelMessage, router: &Router) -> u64 {
         let (known, unknown) = self.known_subscribers(message, router);

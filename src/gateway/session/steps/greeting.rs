@@ -1,5 +1,6 @@
 //! What a client may ask before it resumes a session. It needs no login, so the client can check the cluster before it sends its password.
 
+use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 
@@ -7,9 +8,12 @@ use bytes::Bytes;
 
 use crate::catalogue::errors::text;
 use crate::commands::nodes::parse_cluster_id;
+use crate::connections::hang_up::HangUp;
+use crate::session::input::Input;
 use crate::session::requests::Session;
 use quorate_base::Reply;
 use quorate_cluster::{Node, status};
+use quorate_host::Stream;
 
 const ADDRESS_BYTES_MAX: usize = 256;
 
@@ -23,19 +27,40 @@ pub(super) fn replaces(node: &Node, id: &[u8]) -> String {
 }
 
 impl Session {
-    /// `HELLO RESUMABLE [PROXY address]`.
+    /// Sends the reply to a greeting, and goes on with the protocol that it has asked for.
+    pub(in crate::session) async fn change_protocol(
+        mut self,
+        mut stream: Stream,
+        input: Input,
+        hang_up: HangUp,
+    ) -> io::Result<Option<Stream>> {
+        self.replies.out.write(&mut stream).await?;
+        self.replies.out.send_all(&mut stream).await?;
+        if self.becomes_link {
+            return Ok(Some(stream));
+        }
+        self.serve_steps(stream, input, hang_up).await.map(|()| None)
+    }
+
+    /// `HELLO RESUMABLE [PROXY address | LANES]`.
     pub(in crate::session) fn offer_steps(&mut self, options: &[Bytes]) -> Reply {
+        let asks_for_lanes = matches!(options, [word] if word.eq_ignore_ascii_case(b"lanes"));
         let proxy = match options {
             [] => None,
+            _ if asks_for_lanes && !self.client.is_lane() => None,
             [word, address] if word.eq_ignore_ascii_case(b"proxy") && address.len() <= ADDRESS_BYTES_MAX => {
                 Some(address)
             }
             _ => return Reply::syntax(),
         };
-        if self.state.in_cluster_mode || self.setters.is_some() {
+        if self.state.in_cluster_mode || self.setters.is_some() || self.becomes_link {
             return Reply::err(
                 "ERR HELLO RESUMABLE must be the first command of a connection, at the ordinary client port of a node",
             );
+        }
+        if asks_for_lanes {
+            self.becomes_link = true;
+            return Reply::ok();
         }
         if !status::readiness(&self.node).can_serve {
             return Reply::err(format!("CLUSTERDOWN {}", status::verdict(&self.node).in_words()));

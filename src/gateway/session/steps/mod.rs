@@ -10,25 +10,29 @@
 //!
 //! - All writes of a step are one request under the step's number, so only one copy of the step commits.
 //! - The cut depends only on what the client keeps, so all copies have the same commands, and the recorded replies fit each of them.
-//! - Only the first step of a TCP connection can have earlier copies. It never ends without a record or a logged refusal of its number.
+//! - Only the first step of a connection can have earlier copies, or one of which the client says so (`visits.rs`). It never ends without a
+//!   record or a logged refusal of its number.
 //! - A step begins when the client has all earlier replies. So what isn't recorded, such as a read, is never repeated after a later write.
 //!
 //! `QUIT` ends the session, so that the cluster drops its replies. It can drop the rest, too, if no copy of a step can arrive any more. The
-//! first step of a session never writes, so a connection that has carried that step has carried all writes.
+//! first step of a session never writes, so a connection that has carried that step and all later ones has carried all writes.
 
 mod abandon;
 mod cut;
 mod greeting;
 mod locks;
+mod numbering;
 mod outlook;
 mod receipts;
 mod run;
 mod scripts;
 mod state;
 mod unconsumed;
+mod visits;
 mod watched;
 
 use std::collections::VecDeque;
+use std::fmt::Write;
 use std::io;
 
 use bytes::Bytes;
@@ -38,6 +42,7 @@ use self::scripts::Missed;
 pub(super) use self::state::Setters;
 use self::state::State;
 use self::unconsumed::Unconsumed;
+use self::visits::Visits;
 use super::input::Input;
 use super::numbered::clients_number;
 use super::requests::Session;
@@ -54,7 +59,7 @@ pub(super) const PIECE_BYTES: usize = 512 << 10;
 /// The number of a session's first step.
 const FIRST_NUMBER: u64 = 1;
 
-const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP, BEHIND or ABANDON with bytes";
+const MALFORMED: &str = "ERR Protocol error: after HELLO RESUMABLE, send RESUME session number state, and then only PART, STEP, BEHIND, ABANDON, AT or ROUTES";
 
 /// How a step ends.
 enum StepOutcome {
@@ -92,6 +97,7 @@ struct Steps {
     /// The first request, while it blocks.
     waiter: Option<Waiter>,
     missed: Missed,
+    visits: Visits,
 }
 
 impl Steps {
@@ -112,6 +118,7 @@ impl Steps {
             told_epoch: None,
             waiter: None,
             missed: Missed::default(),
+            visits: Visits::default(),
         }
     }
 }
@@ -123,14 +130,7 @@ pub(super) fn header(kind: &str, data: usize) -> String {
 
 impl Session {
     /// Serves the rest of a connection after `HELLO RESUMABLE`.
-    pub(super) async fn serve_steps(
-        mut self,
-        mut stream: Stream,
-        input: Input,
-        hang_up: HangUp,
-    ) -> io::Result<()> {
-        self.replies.out.write(&mut stream).await?;
-        self.replies.out.send_all(&mut stream).await?;
+    async fn serve_steps(mut self, stream: Stream, input: Input, hang_up: HangUp) -> io::Result<()> {
         self.is_framed = true;
         let mut steps = Steps::new(stream, input, hang_up);
         let (mut messages, mut has_resumed) = (VecDeque::new(), false);
@@ -156,6 +156,13 @@ impl Session {
                 }
                 ([name, _], true) if name == "BEHIND" => {
                     self.go_on_refusing(&mut steps);
+                    Ok(())
+                }
+                ([name, number, repeated, state], true) if name == "AT" => {
+                    self.catch_up(&mut steps, [number, repeated, state])
+                }
+                ([name, digest], true) if name == "ROUTES" => {
+                    steps.visits.known_routes = Some(digest.clone());
                     Ok(())
                 }
                 _ => Err(StepOutcome::Fail(MALFORMED.into())),
@@ -329,14 +336,19 @@ impl Session {
             (state, steps.told) = (steps.state.encode(), steps.state.clone());
         }
         let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
-        let lines = format!(
-            "{}{lent}{takes}+DONE {consumed} {more} {} {data}\r\n",
-            self.new_addresses(steps),
-            state.len()
-        );
-        self.replies
-            .out
-            .prepend(&[&hold, lines.as_bytes(), &state].concat());
+        let mut lines = self.new_addresses(steps);
+        self.tell_ways(steps, &mut lines);
+        lines.reserve(32);
+        lines.extend([&lent[..], &takes]);
+        // Writing to a string does not fail.
+        let _ = write!(lines, "+DONE {consumed} {more} {} {data}\r\n", state.len());
+        if hold.is_empty() && state.is_empty() {
+            self.replies.out.prepend(lines.as_bytes());
+        } else {
+            self.replies
+                .out
+                .prepend(&[&hold, lines.as_bytes(), &state].concat());
+        }
         (steps.id.seq, steps.may_be_copy) = (steps.id.seq.wrapping_add(1), false);
     }
 

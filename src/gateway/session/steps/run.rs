@@ -10,8 +10,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::cut::{Kind, cut, is};
-use super::{FIRST_NUMBER, StepOutcome, Steps, header};
-use crate::access::doors::Refused;
+use super::{StepOutcome, Steps, header};
 use crate::catalogue::table;
 use crate::session::requests::Session;
 use crate::session::socket::{Requests, Stop};
@@ -111,7 +110,10 @@ impl Steps {
 
 impl Session {
     pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, StepOutcome)> {
-        let (kind, count) = match steps.cut() {
+        let cut = steps.cut();
+        let (kind, count) = match cut
+            .and_then(|(kind, count)| self.check_visit(steps, kind, count).map(|()| (kind, count)))
+        {
             Ok(cut) => cut,
             Err(ending) => return Ok((self, ending)),
         };
@@ -162,12 +164,7 @@ impl Session {
             return Err(gone());
         }
         if kind != Kind::Repeatable {
-            // A refusal that closes the connection inside a numbered step would send the client to the next node, without the reason.
-            if self.state.login.is_shut_out && !steps.may_be_copy {
-                self.reply(&Refused::Protected.reply());
-                return Err(StepOutcome::End);
-            }
-            self.number_step(steps, count).await?;
+            self.admit_step(steps, count).await?;
         }
         let mut has_lost_locks = false;
         if steps.may_be_copy {
@@ -218,54 +215,6 @@ impl Session {
         Some(StepOutcome::Elsewhere(format!(
             "TRYAGAIN client {id} is at node {owner}"
         )))
-    }
-
-    /// Finds the number under which the cluster records a step of `count` requests that may write.
-    pub(super) async fn number_step(&mut self, steps: &mut Steps, count: usize) -> Result<(), StepOutcome> {
-        let (sessions, elsewhere) = (self.node.sessions(), |error: Error| {
-            StepOutcome::Elsewhere(error.to_string())
-        });
-        if steps.id.seq == FIRST_NUMBER {
-            let is_inherited = sessions.is_inherited(steps.id).await.map_err(elsewhere)?;
-            if !is_inherited && !mutant::is(Mutant::FirstStepWrites) {
-                // An earlier connection may have left a copy at a node that hangs. It does nothing either, whenever it is read.
-                return Err(StepOutcome::Done(0));
-            }
-            steps.has_all_writes = !is_inherited;
-        }
-        let admitted = sessions.admit(steps.id, self.state.login.session_owner()).await;
-        steps.recorded_id = match admitted {
-            Ok(id) => id,
-            // No other node has had this step, so it is certain to have no effect.
-            Err(error @ Error::Retry(_)) if !steps.may_be_copy && steps.waiter.is_none() => {
-                return Err(self.refuse_step(steps, &error, count));
-            }
-            Err(error) => return Err(elsewhere(error)),
-        };
-        let session = steps.recorded_id.session;
-        if steps.session.as_ref().is_none_or(|open| open.id() != session) {
-            // After a change of the user, the earlier session is left to get idle. If it comes back, its earlier writes are not noted.
-            steps.has_all_writes &= steps.session.take().is_none();
-            steps.session = Some(sessions.open(session));
-        }
-        Ok(())
-    }
-
-    /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` or `COMMIT` is among them.
-    fn refuse_step(&mut self, steps: &mut Steps, error: &Error, count: usize) -> StepOutcome {
-        let requests = &steps.unconsumed.requests()[steps.state.queued..][..count];
-        if requests.iter().any(|request| is(request, "exec")) {
-            self.transaction.discard();
-        }
-        if requests.iter().any(|request| is(request, "commit")) {
-            self.transaction.roll_back();
-        }
-        self.order.fail(None);
-        let reply = Reply::err(error.to_string());
-        for _ in 0..count {
-            self.reply(&reply);
-        }
-        StepOutcome::Done(count)
     }
 
     /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
