@@ -99,8 +99,8 @@ pub(crate) struct Session {
     pub is_open: bool,
     /// Whether `sent` has requests for another step.
     pub has_more: bool,
-    /// The last step that has popped elements as loans.
-    lent_in: Option<u64>,
+    /// Whether the step that has ended last has popped elements as loans, which return unless a node gets the next one.
+    pub owes_receipt: bool,
     /// So many bytes at the front of `sent` have their replies, as far as they are whole requests. They are an open transaction.
     answered: usize,
     /// The bytes of `sent` that the step takes, if a node has told that it leaves writes behind.
@@ -112,6 +112,10 @@ pub(crate) struct Session {
 pub(crate) struct Outlook {
     /// `TAKES`.
     pub taken: Option<usize>,
+    /// `SKIP`.
+    pub skipped: u64,
+    /// `LENT`.
+    pub has_loans: bool,
     /// `HOLD`.
     pub failed_state: Option<Vec<u8>>,
 }
@@ -127,7 +131,7 @@ impl Session {
             cluster: None,
             is_open: false,
             has_more: false,
-            lent_in: None,
+            owes_receipt: false,
             answered: 0,
             taken: None,
         }
@@ -229,22 +233,12 @@ impl Session {
         self.is_open = true;
     }
 
-    /// Takes a `LENT`.
-    pub(crate) fn note_loans(&mut self) {
-        self.lent_in = Some(self.number);
-    }
-
-    /// Whether the step that has ended last has loans, which return unless a node gets the next one.
-    pub(crate) fn owes_receipt(&self) -> bool {
-        self.lent_in.is_some_and(|number| number + 1 == self.number)
-    }
-
     /// Takes a `DONE`.
-    pub(crate) fn end_step(&mut self, frame: &Frame<'_>, taken: Option<usize>) -> Result<(), String> {
+    pub(crate) fn end_step(&mut self, frame: &Frame<'_>, outlook: &Outlook) -> Result<(), String> {
         if !self.is_open || frame.consumed > self.sent.len() {
             return Err("the node has ended a step that it wasn't given".into());
         }
-        self.number += 1;
+        (self.number, self.owes_receipt) = (self.number + 1 + outlook.skipped, outlook.has_loans);
         self.sent.remove(frame.consumed);
         if !frame.state.is_empty() {
             (self.state, self.version) = (frame.state.to_vec(), self.version + 1);
@@ -256,7 +250,7 @@ impl Session {
         } else {
             self.sent.len()
         };
-        self.taken = taken;
+        self.taken = outlook.taken;
         Ok(())
     }
 
@@ -305,6 +299,6 @@ mod tests {
         ] {
             assert!(Frame::first(wrong).is_err());
         }
-        assert!(Session::new().end_step(&whole, None).is_err());
+        assert!(Session::new().end_step(&whole, &Outlook::default()).is_err());
     }
 }

@@ -72,9 +72,7 @@ impl HangUp {
         now: Instant,
         mut work: impl Future<Output = T> + Unpin,
     ) -> T {
-        if !self.parts.is_empty() && buffer.len() < PART_BYTES {
-            (*buffer, self.parts) = (BytesMut::from(&buffer[..]), Vec::new());
-        }
+        self.release_parts(buffer);
         if let Some(stall) = self.node.recent_stall(now) {
             Box::pin(self.node.cluster_users().await_users_after_stall()).await;
             // The requests may have waited in the socket for as long as the node stood still.
@@ -90,6 +88,26 @@ impl HangUp {
             biased;
             never = Box::pin(self.abandon_when_given_up(stream, buffer)) => match never {},
             done = work => done,
+        }
+    }
+
+    /// The beginning of [`HangUp::watch`], for a caller that needs a timer for the rest. `None`: it has to go on with that.
+    pub(crate) async fn watch_briefly<T>(
+        &mut self,
+        buffer: &mut BytesMut,
+        now: Instant,
+        work: &mut (impl Future<Output = T> + Unpin),
+    ) -> Option<T> {
+        self.release_parts(buffer);
+        match self.node.recent_stall(now) {
+            Some(_) => None,
+            None => self.if_quick(work, now + LOOK).await,
+        }
+    }
+
+    fn release_parts(&mut self, buffer: &mut BytesMut) {
+        if !self.parts.is_empty() && buffer.len() < PART_BYTES {
+            (*buffer, self.parts) = (BytesMut::from(&buffer[..]), Vec::new());
         }
     }
 

@@ -206,7 +206,7 @@ impl Connection {
         if let End::Failed(why) | End::GivenUp(why) = &end {
             self.refuse_requests(why, is_in_doubt);
         }
-        let owes_receipt = self.session.owes_receipt() && matches!(end, End::Closed | End::GivenUp(_));
+        let owes_receipt = self.session.owes_receipt && matches!(end, End::Closed | End::GivenUp(_));
         let Connection {
             shared,
             application,

@@ -215,10 +215,10 @@ impl Connection {
             match frame.kind {
                 b"DONE" => {
                     let outlook = std::mem::take(&mut lane.outlook);
-                    if let Err(why) = self.session.end_step(&frame, outlook.taken) {
+                    if let Err(why) = self.session.end_step(&frame, &outlook) {
                         return Ok(Err(why));
                     }
-                    self.application.has_loans = self.session.owes_receipt();
+                    self.application.has_loans = self.session.owes_receipt;
                     let has_more = frame.more || !self.application.queued.is_empty();
                     let failed_state = outlook.failed_state.filter(|_| has_more);
                     // The next step confirms loans, so their replies can't wait for it.
@@ -235,7 +235,8 @@ impl Connection {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }
                 }
-                b"LENT" => self.session.note_loans(),
+                b"LENT" => lane.outlook.has_loans = true,
+                b"SKIP" => lane.outlook.skipped = frame.consumed as u64,
                 b"TAKES" => lane.outlook.taken = Some(frame.consumed),
                 b"HOLD" => lane.outlook.failed_state = Some(frame.state.to_vec()),
                 b"PUSH" => self.application.push(frame.data),
@@ -352,7 +353,7 @@ impl Connection {
 
     /// Acts on the time limits that have passed, and sets the timer for the next one. Returns whether anything has happened.
     fn check_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
-        let is_due = self.session.owes_receipt() && !self.session.is_open && !self.application.is_behind();
+        let is_due = self.session.owes_receipt && !self.session.is_open && !self.application.is_behind();
         let patience = match &self.way {
             _ if is_due => RECEIPT,
             Way::Linked(lane) if lane.seat.is_guest && self.session.is_open => GUEST_SILENCE,

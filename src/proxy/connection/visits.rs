@@ -107,10 +107,12 @@ impl Connection {
             .node
             .filter(|_| current.may_roam && !is_due)
             .and_then(|home| {
+                // The reads behind a write stay with it: a follower would first have to learn of the commit.
+                let here = current.node.filter(|_| !sent.is_empty()).unwrap_or(home);
                 let best = self
                     .shared
                     .nodes
-                    .best(Hint::of(first)?, home, self.session.pick());
+                    .best(Hint::of(first)?, here, self.session.pick());
                 Some(best).filter(|best| *best != home)
             });
         let is_wanted = best.is_some() && self.visits.steps_at_home == 0;

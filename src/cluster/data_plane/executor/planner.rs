@@ -112,7 +112,8 @@ impl Planner {
 
     /// The coordinator of a transaction that its client has numbered. Only the number counts, so that a retry reaches the same coordinator.
     /// That is one of the first ones, since nodes learn of added ones at different times.
-    pub(crate) fn coordinator_of(&self, id: RequestId) -> GroupId {
+    #[must_use]
+    pub fn coordinator_of(&self, id: RequestId) -> GroupId {
         coordinator_among(id, self.config.cluster.coordinators)
     }
 
@@ -130,6 +131,20 @@ impl Planner {
                 .threads_of(self.router.me())
                 .div_ceil(THREADS_PER_COORDINATOR);
         GroupId::Coordinator(self.router.nearest_coordinator(shards, sender, pick))
+    }
+
+    /// The coordinator of a transaction over all shards, on which all nodes agree, if it serves and its node leads a third of them. With
+    /// leaders that are spread further, no single coordinator suits most transactions.
+    #[must_use]
+    pub fn common_coordinator(&self, hash: u64) -> Option<GroupId> {
+        let shards = 0..self.ring().shards();
+        let coordinator = self.coordinator_near(shards.clone(), 0, hash);
+        let node = self.router.leader(coordinator);
+        let led = shards
+            .clone()
+            .filter(|&shard| self.router.leader(GroupId::Shard(shard)) == node);
+        let suits = shards.len() > 1 && 3 * led.count() >= shards.len();
+        (suits && self.has_majority(coordinator, &self.router.linked())).then_some(coordinator)
     }
 
     /// Whether slots have ever moved, by this ring.

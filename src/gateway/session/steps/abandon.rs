@@ -96,7 +96,10 @@ async fn put_back(
 }
 
 impl Session {
-    pub(super) async fn abandon(mut self, steps: &mut Steps) -> io::Result<(Session, StepOutcome)> {
+    pub(super) async fn abandon(
+        mut self: Box<Self>,
+        steps: &mut Steps,
+    ) -> io::Result<(Box<Session>, StepOutcome)> {
         match self.settle(steps).await {
             Ok(true) => {}
             Ok(false) => return Ok((self, StepOutcome::End)),

@@ -39,7 +39,10 @@ impl Session {
         if self.becomes_link {
             return Ok(Some(stream));
         }
-        self.serve_steps(stream, input, hang_up).await.map(|()| None)
+        Box::new(self)
+            .serve_steps(stream, input, hang_up)
+            .await
+            .map(|()| None)
     }
 
     /// `HELLO RESUMABLE [PROXY address | LANES]`.

@@ -31,13 +31,14 @@ mod unconsumed;
 mod visits;
 mod watched;
 
+use core::fmt::NumBuffer;
 use std::collections::VecDeque;
-use std::fmt::Write;
 use std::io;
 
 use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
+use self::numbering::Preferred;
 use self::scripts::Missed;
 pub(super) use self::state::Setters;
 use self::state::State;
@@ -98,6 +99,7 @@ struct Steps {
     waiter: Option<Waiter>,
     missed: Missed,
     visits: Visits,
+    preferred: Preferred,
 }
 
 impl Steps {
@@ -119,18 +121,38 @@ impl Steps {
             waiter: None,
             missed: Missed::default(),
             visits: Visits::default(),
+            preferred: Preferred::default(),
         }
     }
 }
 
 /// The line before `data` bytes, in a frame that has nothing else.
 pub(super) fn header(kind: &str, data: usize) -> String {
-    format!("+{kind} 0 0 0 {data}\r\n")
+    let mut line = String::new();
+    add_line(&mut line, kind, [0, 0, 0, data]);
+    line
+}
+
+/// Adds the first line of a frame.
+fn add_line(lines: &mut String, kind: &str, numbers: [usize; 4]) {
+    lines.reserve(48);
+    lines.push('+');
+    lines.push_str(kind);
+    for number in numbers {
+        lines.push(' ');
+        lines.push_str(number.format_into(&mut NumBuffer::new()));
+    }
+    lines.push_str("\r\n");
 }
 
 impl Session {
-    /// Serves the rest of a connection after `HELLO RESUMABLE`.
-    async fn serve_steps(mut self, stream: Stream, input: Input, hang_up: HangUp) -> io::Result<()> {
+    /// Serves the rest of a connection after `HELLO RESUMABLE`. The session is boxed, since each step takes it and gives it back.
+    async fn serve_steps(
+        mut self: Box<Self>,
+        stream: Stream,
+        input: Input,
+        hang_up: HangUp,
+    ) -> io::Result<()> {
         self.is_framed = true;
         let mut steps = Steps::new(stream, input, hang_up);
         let (mut messages, mut has_resumed) = (VecDeque::new(), false);
@@ -240,7 +262,7 @@ impl Session {
                 "RESUME needs a random session in hex, a number, and the state of the last DONE".into(),
             ));
         };
-        for request in &state.setters {
+        for request in state.setters.iter() {
             if let Reply::Error(why) = self.reply_to(request, Instant::now()).await {
                 return Err(match self.order.error {
                     Some(_) => StepOutcome::Elsewhere(why),
@@ -316,8 +338,9 @@ impl Session {
             }
         }
         let has_more = steps.unconsumed.has_more_than(steps.state.queued);
+        let next = self.next_number(steps);
         let takes = has_more
-            .then(|| steps.announce_next())
+            .then(|| steps.announce_next(next))
             .flatten()
             .unwrap_or_default();
         let hold = if self.order.has_failed() {
@@ -332,16 +355,17 @@ impl Session {
         self.end_round(steps.hang_up.take_read(), None);
         let lent = self.ask_for_receipt(steps);
         let mut state = Vec::new();
-        if steps.state != steps.told {
+        if !steps.state.is_same_as(&steps.told) {
             (state, steps.told) = (steps.state.encode(), steps.state.clone());
         }
         let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
         let mut lines = self.new_addresses(steps);
         self.tell_ways(steps, &mut lines);
-        lines.reserve(32);
-        lines.extend([&lent[..], &takes]);
-        // Writing to a string does not fail.
-        let _ = write!(lines, "+DONE {consumed} {more} {} {data}\r\n", state.len());
+        lines.extend([lent, takes].into_iter().filter(|frame| !frame.is_empty()));
+        if let skipped @ 1.. = next.wrapping_sub(steps.id.seq.wrapping_add(1)) {
+            add_line(&mut lines, "SKIP", [skipped as usize, 0, 0, 0]);
+        }
+        add_line(&mut lines, "DONE", [consumed, more.into(), state.len(), data]);
         if hold.is_empty() && state.is_empty() {
             self.replies.out.prepend(lines.as_bytes());
         } else {
@@ -349,7 +373,7 @@ impl Session {
                 .out
                 .prepend(&[&hold, lines.as_bytes(), &state].concat());
         }
-        (steps.id.seq, steps.may_be_copy) = (steps.id.seq.wrapping_add(1), false);
+        (steps.id.seq, steps.may_be_copy) = (next, false);
     }
 
     /// A `NODES` frame, if the client has logged in and doesn't know this map.

@@ -1,10 +1,19 @@
-//! Decides whether a step that may write gets its number, and under which id the cluster records it.
+//! Decides whether a step that may write gets its number, under which id the cluster records it, and which number is next.
 
 use super::cut::is;
 use super::{FIRST_NUMBER, StepOutcome, Steps};
 use crate::access::doors::Refused;
 use crate::session::requests::Session;
-use quorate_base::{Error, Mutant, Reply, mutant};
+use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, mutant};
+
+/// The coordinator that a session prefers is chosen again after so many steps.
+const PREFERRED_STEPS: u32 = 64;
+/// At most so many numbers are passed over. Those of 32 steps in a row share an entry in the state (`receipts.rs`).
+const SKIPPED: u64 = 8;
+
+/// The coordinator to which the numbers of a session should lead, and for how many more steps.
+#[derive(Default)]
+pub(super) struct Preferred(Option<GroupId>, u32);
 
 impl Session {
     /// Numbers a step of `count` requests, or ends it.
@@ -24,6 +33,7 @@ impl Session {
         }
         // A plain connection would avoid this coordinator, too. No other node has had the step, so its number can be passed over.
         if !steps.may_be_copy && self.node.planner().has_better_numbers(steps.recorded_id) {
+            steps.preferred = Preferred::default();
             return Err(StepOutcome::Done(0));
         }
         Ok(())
@@ -58,6 +68,25 @@ impl Session {
             steps.session = Some(sessions.open(session));
         }
         Ok(())
+    }
+
+    /// The number of the step after this one. A step's number decides its coordinator, and transactions share a commit only if they have
+    /// the same one. So a proxy, which knows `SKIP`, is given numbers that lead to the coordinator that plain connections use.
+    pub(super) fn next_number(&self, steps: &mut Steps) -> u64 {
+        let next = steps.id.seq.wrapping_add(1);
+        if !self.client.is_lane() {
+            return next;
+        }
+        let (planner, Preferred(preferred, left)) = (self.node.planner(), &mut steps.preferred);
+        let session = self.state.login.session_owner().session(steps.id.session);
+        if *left == 0 {
+            (*preferred, *left) = (planner.common_coordinator(session as u64), PREFERRED_STEPS);
+        }
+        *left -= 1;
+        let suits = |&seq: &u64| {
+            preferred.is_none_or(|group| planner.coordinator_of(RequestId { session, seq }) == group)
+        };
+        (next..next.saturating_add(SKIPPED)).find(suits).unwrap_or(next)
     }
 
     /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` or `COMMIT` is among them.

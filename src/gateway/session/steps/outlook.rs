@@ -42,13 +42,13 @@ impl Steps {
         Ok(())
     }
 
-    /// The `TAKES` frame for the next step, which gets no further bytes, if it needs one.
-    pub(super) fn announce_next(&mut self) -> Option<String> {
+    /// The `TAKES` frame for the step with the number `next`, which gets no further bytes, if it needs one.
+    pub(super) fn announce_next(&mut self, next: u64) -> Option<String> {
         let (kind, count) = self.cut().ok()?;
         if !self.takes_part(kind, count) {
             return None;
         }
-        self.state.announced = self.id.seq.wrapping_add(1);
+        self.state.announced = next;
         let bytes = self.unconsumed.bytes_of(self.state.queued + count);
         Some(format!("+TAKES {bytes} 0 0 0\r\n"))
     }

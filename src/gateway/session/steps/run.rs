@@ -2,12 +2,12 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::FutureExt;
 use tokio::io::AsyncWriteExt;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::cut::{Kind, cut, is};
 use super::{StepOutcome, Steps, header};
@@ -19,7 +19,7 @@ use crate::shared::gives_client_id;
 use quorate_base::limits::LONG_WORK_ITEMS;
 use quorate_base::{Error, Mutant, Reply, mutant};
 use quorate_cluster::{ClientsNumber, Node, RequestOutcome, Sending, status};
-use quorate_host::elsewhere;
+use quorate_host::{BoxFuture, elsewhere};
 use quorate_machine::gateway_commands::Effect;
 
 /// How often a client with an open step hears from this node.
@@ -63,15 +63,27 @@ impl Steps {
 
     /// Awaits work, and meanwhile shows the client that this node is worth waiting for.
     pub(super) async fn attend<T>(&mut self, node: &Node, work: impl Future<Output = T>) -> io::Result<T> {
-        let mut work = Box::pin(work);
+        self.attend_pinned(node, Box::pin(work)).await
+    }
+
+    async fn attend_pinned<T>(
+        &mut self,
+        node: &Node,
+        mut work: impl Future<Output = T> + Unpin,
+    ) -> io::Result<T> {
+        let mut began = Instant::now();
+        if let Some(done) = self
+            .hang_up
+            .watch_briefly(&mut self.input.buffer, began, &mut work)
+            .await
+        {
+            return Ok(done);
+        }
         loop {
-            let watched = self.hang_up.watch(
-                &mut self.stream,
-                &mut self.input.buffer,
-                Instant::now(),
-                &mut work,
-            );
-            if let Ok(done) = timeout(HEARTBEAT, watched).await {
+            let watched = self
+                .hang_up
+                .watch(&mut self.stream, &mut self.input.buffer, began, &mut work);
+            if let Ok(done) = timeout_at(began + HEARTBEAT, watched).await {
                 return Ok(done);
             }
             if status::readiness(node).can_serve {
@@ -88,6 +100,7 @@ impl Steps {
                     return Err(error);
                 }
             }
+            began = Instant::now();
         }
     }
 
@@ -109,7 +122,10 @@ impl Steps {
 }
 
 impl Session {
-    pub(super) async fn step(mut self, steps: &mut Steps) -> io::Result<(Session, StepOutcome)> {
+    pub(super) async fn step(
+        mut self: Box<Self>,
+        steps: &mut Steps,
+    ) -> io::Result<(Box<Session>, StepOutcome)> {
         let cut = steps.cut();
         let (kind, count) = match cut
             .and_then(|(kind, count)| self.check_visit(steps, kind, count).map(|()| (kind, count)))
@@ -219,12 +235,12 @@ impl Session {
 
     /// Runs the requests of a step. `to_queue` is an open transaction that the session lacks.
     async fn run_cut(
-        mut self,
+        mut self: Box<Self>,
         steps: &mut Steps,
         kind: Kind,
         to_queue: Vec<Vec<Bytes>>,
         requests: Requests,
-    ) -> io::Result<(Session, StepOutcome)> {
+    ) -> io::Result<(Box<Session>, StepOutcome)> {
         let count = requests.len();
         let node = self.node.clone();
         let number = ClientsNumber {
@@ -242,24 +258,14 @@ impl Session {
         let mut answered = 0;
         if steps.waiter.is_none() {
             let is_long = self.takes_long(&requests) || to_queue.len() + count > LONG_WORK_ITEMS;
-            let work = async move {
-                for request in &to_queue {
-                    Box::pin(self.reply_to(request, Instant::now())).await;
-                }
-                if is_numbered && kind == Kind::Once {
-                    self.transaction.set_number(Some(number));
-                }
-                let ran = self.run_step(requests).await;
-                (self, ran)
-            };
-            let work = if is_long {
-                elsewhere(work).boxed()
+            let once = (is_numbered && kind == Kind::Once).then_some(number);
+            if is_long {
+                let work = self.run_step_elsewhere(to_queue, once, requests);
+                (self, (answered, steps.waiter)) = steps.attend_pinned(&node, work).await?;
             } else {
-                work.boxed()
-            };
-            let waiter;
-            (self, (answered, waiter)) = steps.attend(&node, work).await?;
-            steps.waiter = waiter;
+                let work = pin!(self.run_step(to_queue, once, requests));
+                (answered, steps.waiter) = steps.attend_pinned(&node, work).await?;
+            }
             match (&mut steps.waiter, steps.state.blocked_since) {
                 (None, _) => {}
                 (Some(_), 0) => steps.state.blocked_since = node.now(),
@@ -330,8 +336,32 @@ impl Session {
         }
     }
 
-    /// Returns how many requests are answered, and the one that blocks.
-    async fn run_step(&mut self, mut requests: Requests) -> (usize, Option<Waiter>) {
+    /// As [`Session::run_step`], in other threads.
+    fn run_step_elsewhere(
+        mut self: Box<Self>,
+        to_queue: Vec<Vec<Bytes>>,
+        once: Option<ClientsNumber>,
+        requests: Requests,
+    ) -> BoxFuture<'static, (Box<Session>, (usize, Option<Waiter>))> {
+        Box::pin(elsewhere(async move {
+            let ran = self.run_step(to_queue, once, requests).await;
+            (self, ran)
+        }))
+    }
+
+    /// Returns how many requests are answered, and the one that blocks. `once` is the number for the last one.
+    async fn run_step(
+        &mut self,
+        to_queue: Vec<Vec<Bytes>>,
+        once: Option<ClientsNumber>,
+        mut requests: Requests,
+    ) -> (usize, Option<Waiter>) {
+        for request in &to_queue {
+            Box::pin(self.reply_to(request, Instant::now())).await;
+        }
+        if once.is_some() {
+            self.transaction.set_number(once);
+        }
         let count = requests.len();
         loop {
             let stop = self.run(&mut requests, Instant::now()).await;
@@ -343,7 +373,7 @@ impl Session {
                     () = self.client.killed() => return (0, None),
                     () = self.shared.pause.pass(may_write) => {}
                 },
-                Some(Stop::Waits(blocking)) => match self.begin_waiting(*blocking).await {
+                Some(Stop::Waits(blocking)) => match Box::pin(self.begin_waiting(*blocking)).await {
                     Ok(waiter) => return (0, Some(waiter)),
                     Err(reply) => self.answer_waiting(&reply),
                 },

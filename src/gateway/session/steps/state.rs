@@ -3,6 +3,8 @@
 //!
 //! This state is at the client because the client outlives the gateway, and because reads need no log entry that way.
 
+use std::sync::Arc;
+
 use bytes::{Bytes, BytesMut};
 
 use crate::session::begun::Begun;
@@ -10,7 +12,7 @@ use crate::session::requests::Session;
 use quorate_base::resp::{Protocol, RequestReader, header};
 use quorate_base::{Millis, Mutant, mutant};
 
-#[derive(Clone, Default, PartialEq, Eq)]
+#[derive(Clone, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct State {
     /// The number of unconsumed requests that are answered already. They are an open transaction.
@@ -42,7 +44,7 @@ pub(super) struct State {
     pub loans: Bytes,
     /// The last step of which the client was told that it takes only a part of the writes; see `outlook.rs`.
     pub announced: u64,
-    pub setters: Vec<Vec<Bytes>>,
+    pub setters: Arc<Vec<Vec<Bytes>>>,
 }
 
 impl State {
@@ -62,24 +64,58 @@ impl State {
         }
     }
 
-    pub(super) fn encode(&self) -> Vec<u8> {
-        let numbers = [
-            self.queued,
-            self.apart,
-            self.aborts,
-            self.muted.into(),
-            self.watches.into(),
-            self.is_bound.into(),
-            self.has_failed.into(),
+    /// The numbers and the other parts of the first request, in the order of the encoding.
+    fn parts(&self) -> ([u64; 7], &Bytes, [u64; 3], [&Bytes; 3], u64) {
+        let State {
+            queued,
+            apart,
+            aborts,
+            muted,
+            watches,
+            is_bound,
+            has_failed,
+            ref read_ids,
+            has_begun,
+            holds_locks,
+            blocked_since,
+            ref scripts,
+            ref watched,
+            ref loans,
+            announced,
+            setters: _,
+        } = *self;
+        let first = [
+            queued as u64,
+            apart as u64,
+            aborts as u64,
+            muted.into(),
+            watches.into(),
+            is_bound.into(),
+            has_failed.into(),
         ];
-        let mut numbers = numbers.map(|number| Bytes::from(number.to_string())).to_vec();
-        numbers.push(self.read_ids.clone());
-        let later = [self.has_begun.into(), self.holds_locks.into(), self.blocked_since];
-        numbers.extend(later.map(|number| Bytes::from(number.to_string())));
-        numbers.extend([self.scripts.clone(), self.watched.clone(), self.loans.clone()]);
-        numbers.push(self.announced.to_string().into());
+        let later = [has_begun.into(), holds_locks.into(), blocked_since];
+        (first, read_ids, later, [scripts, watched, loans], announced)
+    }
+
+    /// Each step asks this. `memcmp` is slow on empty slices, whose pointers dangle, and most parts are empty.
+    pub(super) fn is_same_as(&self, other: &State) -> bool {
+        let (a, b) = (self.parts(), other.parts());
+        let is_same = |(a, b): (&Bytes, &Bytes)| a.len() == b.len() && (a.is_empty() || a == b);
+        (a.0, a.2, a.4) == (b.0, b.2, b.4)
+            && is_same((a.1, b.1))
+            && a.3.into_iter().zip(b.3).all(is_same)
+            && self.setters == other.setters
+    }
+
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let (first, read_ids, later, blobs, announced) = self.parts();
+        let digits = |number: u64| Bytes::from(number.to_string());
+        let mut numbers = first.map(digits).to_vec();
+        numbers.push(read_ids.clone());
+        numbers.extend(later.map(digits).into_iter().chain(blobs.map(Bytes::clone)));
+        numbers.push(digits(announced));
         let mut out = BytesMut::new();
-        for request in std::iter::once(&numbers).chain(&self.setters) {
+        for request in std::iter::once(&numbers).chain(self.setters.iter()) {
             header(&mut out, '*', request.len());
             for word in request {
                 header(&mut out, '$', word.len());
@@ -118,7 +154,7 @@ impl State {
             watched: numbers.get(12).cloned().unwrap_or_default(),
             loans: numbers.get(13).cloned().unwrap_or_default(),
             announced: number(14).unwrap_or(0) as u64,
-            setters: setters.iter().all(sets).then(|| setters.to_vec())?,
+            setters: setters.iter().all(sets).then(|| Arc::new(setters.to_vec()))?,
         })
     }
 }
@@ -172,7 +208,11 @@ impl Session {
             && (std::mem::take(&mut setters.may_have_changed) || is_tracking)
         {
             let login = setters.login.clone();
-            state.setters = self.setters_with(&login);
+            let now = self.setters_with(&login);
+            // Setters that are shared are compared at once.
+            if now != *state.setters {
+                state.setters = Arc::new(now);
+            }
         }
     }
 

@@ -18,7 +18,7 @@ use super::cut::{Kind, is};
 use super::scripts::Missed;
 use super::state::State;
 use super::unconsumed::Unconsumed;
-use super::{StepOutcome, Steps};
+use super::{StepOutcome, Steps, add_line};
 use crate::catalogue::errors::text;
 use crate::session::requests::Session;
 use quorate_base::{Mutant, mutant};
@@ -90,7 +90,10 @@ impl Session {
             steps.missed = Missed::default();
         } else {
             // For `WAIT`.
-            self.wrote.extend(0..self.node.ring().shards());
+            let shards = self.node.ring().shards();
+            if self.wrote.len() < shards.into() {
+                self.wrote.extend(0..shards);
+            }
         }
         Ok(())
     }
@@ -144,9 +147,8 @@ impl Session {
             return;
         }
         let may_roam = !std::mem::take(&mut steps.visits.has_declined) && self.may_roam(steps);
-        // Writing to a string does not fail.
         if steps.visits.may_roam.replace(may_roam) != Some(may_roam) {
-            let _ = write!(frames, "+ROAM {} {} 0 0\r\n", self.node.id(), u8::from(may_roam));
+            add_line(frames, "ROAM", [self.node.id() as usize, may_roam.into(), 0, 0]);
         }
         if let Some(known) = steps.visits.known_routes.take()
             && !self.state.login.is_stranger
@@ -154,12 +156,8 @@ impl Session {
             let routes = routes(&self.node);
             let digest = format!("{:016x}", xxh3_64(routes.as_bytes()));
             if text(&known) != digest {
-                let _ = write!(
-                    frames,
-                    "+ROUTES 0 0 {} {}\r\n{digest}{routes}",
-                    digest.len(),
-                    routes.len()
-                );
+                add_line(frames, "ROUTES", [0, 0, digest.len(), routes.len()]);
+                frames.extend([digest, routes]);
             }
         }
     }
