@@ -247,7 +247,7 @@ def drill(setup: str, names: list[str], installed: Installed, args: argparse.Nam
     commands = {name: installed.framework(name) for name in names if name not in WRITERS}
     apps: list[Writer | Jobs] = []
     with ThreadPoolExecutor(len(names)) as threads, servers() as stack:
-        nodes = Redis(stack, args.redis) if setup == "redis" else Quorate(stack, args.binary)
+        nodes = Redis(stack, args.redis) if setup == "redis" else Quorate(stack, args.binary, args.nodes)
         ports = [Proxy(stack, args.binary, nodes.ports).port] if setup == "proxy" else nodes.sentinels
         addresses = [f"127.0.0.1:{port}" for port in ports]
         for db, name in enumerate(names, 1):
@@ -271,6 +271,7 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("--redis", default="redis-server", metavar="PROGRAM")
     parser.add_argument("--kills", type=positive, default=20, help="of each application's node (default: %(default)s)")
+    parser.add_argument("--nodes", type=int, choices=range(3, 10), default=3, help="of Quorate (default: %(default)s)")
     parser.add_argument("--setups", nargs="+", choices=list(SETUPS), default=list(SETUPS))
     parser.add_argument("--applications", nargs="+", choices=SETUPS["redis"], default=SETUPS["redis"])
     add_cache_option(parser)

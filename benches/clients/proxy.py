@@ -100,7 +100,7 @@ def main() -> None:
     parser.add_argument("binary")
     parser.add_argument("--tests", nargs="*", type=Test.parse, default=TESTS, metavar="TEST:CLIENTS[:PIPELINE]", help="of `quorate bench`")
     parser.add_argument("--keys", type=positive, default=KEYS, help="default: %(default)s")
-    parser.add_argument("--connections", type=positive, default=1000, help="for which the memory is measured (default: %(default)s)")
+    parser.add_argument("--connections", type=positive, default=10_000, help="for which the memory is measured (default: %(default)s)")
     add_turn_options(parser, turns=5, seconds=2)
     args = parser.parse_args()
     _, files = resource.getrlimit(resource.RLIMIT_NOFILE)

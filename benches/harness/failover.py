@@ -13,8 +13,8 @@ DOWN_AFTER_MS = 3000  # at 1 s, their interval of pings, Sentinels also depose h
 
 
 class Quorate:
-    def __init__(self, stack: contextlib.ExitStack, binary: str) -> None:
-        self.cluster = stack.enter_context(contextlib.closing(Cluster(binary, SHARDS_COMMON)))
+    def __init__(self, stack: contextlib.ExitStack, binary: str, nodes: int = 3) -> None:
+        self.cluster = stack.enter_context(contextlib.closing(Cluster(binary, SHARDS_COMMON, ports=free_ports(3 * nodes))))
         self.ports = self.sentinels = self.cluster.ports[::3]
         self.processes = self.cluster.nodes
 

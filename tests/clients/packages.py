@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """The conformance suite of the proxy and the packages: each write runs once and gets its real reply, wherever its connection is cut.
 
-    QUORATE_BIN=target/debug/quorate python tests/clients/packages.py [python|node|go|java …] [--only TEXT]
+    QUORATE_BIN=target/debug/quorate python tests/clients/packages.py [python|node|go|java …] [--only TEXT] [--nodes N]
 
 Each package's `check` lints and builds it first, unless QUORATE_DRIVERS names a directory that has LANGUAGE/driver already. That needs Node.js
 with npm, Go, and a JDK with Maven. support/drivers.py describes the drivers; the proxy's is among Python's.
@@ -504,9 +504,9 @@ def run_case(app, case):
         app.networks.pop(0).close()
 
 
-def run_all(programs, folder, only):
+def run_all(programs, folder, only, nodes):
     with ThreadPoolExecutor(len(programs)) as threads, contextlib.ExitStack() as stack:
-        cluster = stack.enter_context(contextlib.closing(Cluster(folder / "own", 3, "secret")))
+        cluster = stack.enter_context(contextlib.closing(Cluster(folder / "own", nodes, "secret")))
         foreign = stack.enter_context(contextlib.closing(Cluster(folder / "foreign", 1)))
         heir = stack.enter_context(contextlib.closing(Cluster(folder / "heir", 1, "secret")))
         for one in (cluster, foreign, heir):
@@ -538,6 +538,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("languages", nargs="*", default=list(DRIVERS))
     parser.add_argument("--only", default="", metavar="TEXT", help="only the cases whose names contain this")
+    parser.add_argument("--nodes", type=int, choices=range(3, 10), default=3, help="with more than three, each lacks some keys")
     args = parser.parse_args()
     if not set(args.languages) <= set(DRIVERS):
         parser.error(f"the languages are {', '.join(DRIVERS)}")
@@ -551,7 +552,7 @@ def main():
         homes |= {language: folder / language for language, is_built in zip(missing, results) if is_built}
         programs = {library: home / program for language, home in homes.items() for library, program in DRIVERS[language].items()}
         if programs:
-            results += run_all(programs, folder, args.only)
+            results += run_all(programs, folder, args.only, args.nodes)
     print(f"{results.count(True)} passed, {results.count(False)} failed")
     return 0 if all(results) else 1
 

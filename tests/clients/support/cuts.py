@@ -5,6 +5,7 @@ import collections
 import contextlib
 import dataclasses
 import enum
+import itertools
 import re
 import threading
 from collections.abc import Callable
@@ -217,7 +218,7 @@ class Proxy:
 
 
 class Network:
-    """A proxy for each node. NODES frames get their addresses, so that no client finds a way around them."""
+    """A proxy for each of the first three nodes. NODES frames get their addresses, so that no client finds a way around them."""
 
     loop = asyncio.new_event_loop()
     threading.Thread(target=loop.run_forever, daemon=True).start()
@@ -229,9 +230,10 @@ class Network:
         self.ended = []  # the steps that have got END
         self.steps = collections.deque(maxlen=100)  # the commands and the replies of the latest ones
         ports = cluster.tls_ports if tls else cluster.ports
-        self.proxies = [Proxy(self, port, tls and cluster.contexts) for port in ports]
+        self.proxies = [Proxy(self, port, tls and cluster.contexts) for port in ports[:3]]
         self.addresses = [proxy.address for proxy in self.proxies]
-        self.announced = {b"127.0.0.1:%d" % port: ours.encode() for own in (cluster.ports, ports) for port, ours in zip(own, self.addresses)}
+        pairs = (pair for own in (cluster.ports, ports) for pair in zip(own, itertools.cycle(self.addresses)))
+        self.announced = {b"127.0.0.1:%d" % port: ours.encode() for port, ours in pairs}
 
     def lead_to(self, cluster):
         """From now on, all addresses lead to the only node of another cluster."""

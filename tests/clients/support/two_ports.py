@@ -35,11 +35,11 @@ class Cluster:
         self.folder, self.password, self.authority = folder, password, str(folder / "tls/authority.pem")
         self.ports, self.tls_ports = ([free_port() for _ in range(nodes)] for _ in range(2))
         folder.mkdir()
-        subprocess.run([binary, "init", "--tls", f"{folder}/"], check=True, stdout=subprocess.DEVNULL)  # for its certificates
+        subprocess.run([binary, "init", "--tls", "--nodes", str(max(nodes, 3)), f"{folder}/"], check=True, stdout=subprocess.DEVNULL)  # for its certificates
         as_server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         as_server.load_cert_chain(folder / "tls/node-1.pem", folder / "tls/node-1.key")
         self.contexts = as_server, ssl.create_default_context(cafile=self.authority)
-        text = f'[cluster]\nname = "packages"\nshards = 4\nreplication = {nodes}\nreads = "local"\n[access]\nrequirepass = "{password}"\n'
+        text = f'[cluster]\nname = "packages"\nshards = 4\nreplication = {min(nodes, 3)}\nreads = "local"\n[access]\nrequirepass = "{password}"\n'
         text += '[tls]\ncertificate = "tls/node-{id}.pem"\nkey = "tls/node-{id}.key"\nauthority = "tls/authority.pem"\n'
         for at in range(nodes):
             ports = {"client": self.ports[at], "tls_client": self.tls_ports[at], "peer": free_port(), "admin": free_port()}
