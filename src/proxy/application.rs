@@ -107,6 +107,13 @@ impl Application {
         }
     }
 
+    /// As [`Application::reply`], with the last `kept` of the first `count` bytes of a buffer. Removes all of those from it.
+    pub(crate) fn reply_from(&mut self, input: &mut Buffer, count: usize, kept: usize) {
+        self.reply(b"");
+        self.replies
+            .add_from(input, count, if self.is_deaf { 0 } else { kept });
+    }
+
     pub(crate) fn hold(&mut self, bytes: &[u8]) {
         if self.held.len() + bytes.len() > HELD_BYTES {
             return self.reply(bytes);

@@ -51,6 +51,17 @@ impl Buffer {
         }
     }
 
+    /// Removes the first `count` bytes of another buffer, and adds the last `kept` of them. If those are many and the rest of it, and this
+    /// one is empty, they aren't copied.
+    pub(crate) fn add_from(&mut self, other: &mut Buffer, count: usize, kept: usize) {
+        if self.is_empty() && count == other.len() && kept > KEPT_BYTES {
+            std::mem::swap(self, other);
+            return self.remove(count - kept);
+        }
+        self.add(&other[count - kept..count]);
+        other.remove(count);
+    }
+
     pub(crate) fn clear(&mut self) {
         self.remove(self.len());
     }

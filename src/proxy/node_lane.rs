@@ -52,6 +52,11 @@ impl NodeLane {
         self.lane.has_ended()
     }
 
+    /// As [`Lane::loaded_at`].
+    pub(crate) fn loaded_at(&self) -> Option<Instant> {
+        self.lane.loaded_at()
+    }
+
     /// Returns whether bytes have moved. A failure is left to [`NodeLane::receive`], which first finds the node's last frames.
     pub(crate) fn send(&mut self, cx: &mut Context<'_>) -> bool {
         let sent = self.output.drain_to(&mut self.lane, cx);

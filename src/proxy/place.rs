@@ -16,6 +16,10 @@ use quorate_host::lanes::{Lane, Link, Purpose};
 
 /// An address is in the log at most this often, however many connections notice its failure.
 const WARN_EVERY: Duration = Duration::from_secs(10);
+/// A link that has been silent for so long gets no new lanes. A firewall may have forgotten it, while a new one would work.
+pub(crate) const SUSPECT: Duration = Duration::from_millis(1500);
+/// A link through a load balancer is replaced at most this often.
+const RENEWED_AFTER: Duration = Duration::from_millis(500);
 
 /// Opens links, and runs them.
 pub(crate) struct Dialler {
@@ -65,10 +69,15 @@ impl Dialler {
     }
 }
 
+/// A link, and when the last attempt to replace it has begun.
+type Slot = tokio::sync::Mutex<Option<(Link, Instant)>>;
+
 pub(crate) struct Place {
     pub address: String,
     pub is_given: bool,
-    links: Vec<tokio::sync::Mutex<Option<Link>>>,
+    links: Vec<Slot>,
+    /// Whether a node has this address as its own. Otherwise it may be a load balancer's.
+    pub is_announced: AtomicBool,
     opened: AtomicUsize,
     /// The connections whose home it is, with those that are being opened.
     homes: AtomicUsize,
@@ -86,9 +95,8 @@ impl Place {
         Arc::new(Place {
             address: address.into(),
             is_given,
-            links: (0..dialler.links.max(1))
-                .map(|_| tokio::sync::Mutex::default())
-                .collect(),
+            links: (0..dialler.links.max(1)).map(|_| Slot::default()).collect(),
+            is_announced: AtomicBool::new(!is_given),
             opened: AtomicUsize::new(0),
             homes: AtomicUsize::new(0),
             node: Mutex::default(),
@@ -124,11 +132,28 @@ impl Place {
     /// Opens a lane, and first its link if there is none. Other callers wait for that link.
     pub(crate) async fn open(&self, dialler: &Dialler, purpose: Purpose) -> io::Result<Lane> {
         let turn = self.opened.fetch_add(1, Ordering::Relaxed) % self.links.len();
-        let mut link = self.links[turn].lock().await;
-        if let Some(lane) = link.as_ref().and_then(|link| link.open(purpose)) {
-            return Ok(lane);
+        let mut slot = self.links[turn].lock().await;
+        let mut fallback = None;
+        if let Some((link, renewed_at)) = &mut *slot
+            && link.heard_at().is_some_and(|at| at.elapsed() < SUSPECT)
+        {
+            // A load balancer may lead to a better node than the one that has refused a lane.
+            let may_do_better = self.is_avoided() && !self.is_announced.load(Ordering::Relaxed);
+            if may_do_better && renewed_at.elapsed() >= RENEWED_AFTER {
+                (*renewed_at, fallback) = (Instant::now(), Some(link.clone()));
+            } else if let Some(lane) = link.open(purpose) {
+                return Ok(lane);
+            }
         }
-        let lane = link.insert(dialler.dial(&self.address).await?).open(purpose);
+        let link = match dialler.dial(&self.address).await {
+            Ok(link) => link,
+            // A node at its limit of clients takes no new link, but still takes guests on the old one.
+            Err(error) => return fallback.and_then(|link| link.open(purpose)).ok_or(error),
+        };
+        let lane = link.open(purpose);
+        if let Some((old, _)) = slot.replace((link, Instant::now())) {
+            old.retire();
+        }
         lane.ok_or_else(|| io::Error::other("the node has closed the connection"))
     }
 }

@@ -58,6 +58,7 @@ mod power_loss;
 mod programs;
 mod protection;
 mod proxy;
+mod proxy_routes;
 mod proxy_sharing;
 mod pubsub;
 mod queues;

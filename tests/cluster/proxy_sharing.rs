@@ -1,4 +1,4 @@
-//! The connections of `quorate proxy` share its links and use all nodes, but nothing else: no reply, login, limit or delay.
+//! The connections of `quorate proxy` share its links, but nothing else: no reply, login, limit or delay.
 
 use std::collections::BTreeSet;
 use std::thread::scope;
@@ -12,31 +12,8 @@ use test_support::wire::{Client, Reply, TIMEOUT, encode};
 
 use super::proxy::{call, connected, text};
 
-/// How often a node has run a command for its clients and guests.
-fn calls(nodes: &Nodes, node: u64, command: &str) -> u64 {
-    let (info, start) = (
-        text(&mut nodes.client(node), "INFO commandstats"),
-        format!("cmdstat_{command}:calls="),
-    );
-    let count = info
-        .lines()
-        .find_map(|line| line.strip_prefix(&start)?.split(',').next()?.parse().ok());
-    count.unwrap_or(0)
-}
-
-/// Waits until this node runs nearly all of 50 such commands.
-fn goes_to(nodes: &Nodes, node: impl Fn() -> u64, client: &mut Client, line: &str) {
-    let command = line.split(' ').next().expect("it has a name");
-    eventually(&format!("{line} goes to the best node"), TIMEOUT, || {
-        let node = node();
-        let before = calls(nodes, node, command);
-        (0..50).for_each(|_| assert!(!matches!(call(client, line), Reply::Error(_))));
-        (calls(nodes, node, command) - before >= 45).then_some(())
-    });
-}
-
 /// The values of a field in the lines of `CLIENT LIST` with this name, at all nodes.
-fn listed(nodes: &Nodes, name: &str, field: &str) -> Vec<(u64, String)> {
+pub fn listed(nodes: &Nodes, name: &str, field: &str) -> Vec<(u64, String)> {
     let at = |node| {
         let list = text(&mut nodes.client(node), "CLIENT LIST");
         let lines = list
@@ -46,66 +23,6 @@ fn listed(nodes: &Nodes, name: &str, field: &str) -> Vec<(u64, String)> {
         values.map(|value| (node, value.to_owned())).collect::<Vec<_>>()
     };
     NODES.into_iter().flat_map(at).collect()
-}
-
-fn with_zones(text: String) -> String {
-    let add = |text: String, id| {
-        text.replace(
-            &format!("\nid = {id}\n"),
-            &format!("\nid = {id}\nzone = \"z{id}\"\n"),
-        )
-    };
-    NODES.into_iter().fold(text, add)
-}
-
-#[test]
-fn writes_go_to_their_leaders_and_reads_stay_in_the_zone() {
-    allow_elections();
-    let mut nodes = Nodes::start(with_zones);
-    let proxy = Proxy::start(&nodes.addresses()[..1], &["--zone", "z2"]);
-    let mut client = proxy.client();
-    assert!(call(&mut client, "CLIENT SETNAME roams").is_ok());
-    let id = call(&mut client, "CLIENT ID");
-    for (shard, key) in nodes.key_per_shard("k").iter().enumerate() {
-        let leader = || nodes.confirmed_leader(1, &format!("shard-{shard}"));
-        goes_to(&nodes, leader, &mut client, &format!("incr {key}"));
-        goes_to(&nodes, || 2, &mut client, &format!("get {key}"));
-    }
-    assert_eq!(
-        (
-            listed(&nodes, "roams", "id=").len(),
-            call(&mut client, "CLIENT ID")
-        ),
-        (1, id)
-    );
-    nodes.kill(2);
-    assert_eq!(call(&mut client, "GET k"), Reply::Nil);
-    nodes.start_node(2);
-    goes_to(&nodes, || 2, &mut client, "get k");
-}
-
-#[test]
-fn the_proxy_uses_a_returned_node_and_outlives_its_given_ones() {
-    allow_elections();
-    let mut nodes = Nodes::start(|text| text);
-    let proxy = Proxy::start(&nodes.addresses()[..1], &[]);
-    eventually("it learns the nodes without any connection", TIMEOUT, || {
-        let knows_all = proxy.get("/metrics").contains(&nodes.address(3).to_string());
-        (knows_all && proxy.metric("given_nodes") == 1).then_some(())
-    });
-    nodes.kill(1);
-    let mut clients = connected(&proxy, 40);
-    eventually("it warns", TIMEOUT, || {
-        proxy.said().contains("after a restart").then_some(())
-    });
-    assert_eq!(proxy.metric("given_nodes"), 0);
-    nodes.start_node(1);
-    eventually("the returned node gets reads", TIMEOUT, || {
-        for client in &mut clients {
-            assert_eq!(call(client, "GET k"), Reply::Nil);
-        }
-        (calls(&nodes, 1, "get") > 0).then_some(())
-    });
 }
 
 #[test]
@@ -171,7 +88,7 @@ fn each_connection_is_a_client_of_its_own_on_a_shared_socket() {
         assert_eq!(call(client, "INCR n"), Reply::Int(count));
     }
     (0..30).for_each(|_| {
-        assert!(matches!(clients[0].receive(), Ok(Reply::Bulk(value)) if value.len() == 1 << 20))
+        assert!(matches!(clients[0].receive(), Ok(Reply::Bulk(value)) if value.len() == 1 << 20));
     });
 }
 

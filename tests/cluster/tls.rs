@@ -12,6 +12,7 @@ use quorate::host::tls::Authority;
 use redis::{ClientTlsConfig, Commands, Connection, RedisResult, TlsCertificates};
 
 use super::lone::Lone;
+use super::proxy::{call, connected};
 use test_support::elections::allow_elections;
 use test_support::nodes::{NODES, Nodes, free_port};
 use test_support::proxy::Proxy;
@@ -154,6 +155,35 @@ fn a_client_is_the_user_that_its_certificate_names() {
     };
     assert_eq!(user_of("ann").expect("it is served"), "ann");
     assert_eq!(user_of("bob").expect("it is served"), "default");
+    a_connection_of_a_proxy_is_one_user_at_all_nodes(&nodes, &authority);
+}
+
+/// New connections with the certificate of a disabled user are `default`, and so would be this connection's guests.
+fn a_connection_of_a_proxy_is_one_user_at_all_nodes(nodes: &Nodes, authority: &Authority) {
+    let issued = authority
+        .for_client("ann", system_clock()())
+        .expect("it is issued");
+    let [ca, cert, key] = ["authority.pem", "ann.pem", "ann.key"]
+        .map(|name| format!("{}/tls/{name}", nodes.dir.path().display()));
+    fs::write(&cert, issued.certificate)
+        .and_then(|()| fs::write(&key, issued.key))
+        .expect("files can be written");
+    let proxy = Proxy::start(
+        &NODES.map(|node| tls_address(nodes, node)),
+        &["--cacert", &ca, "--cert", &cert, "--key", &key],
+    );
+    let mut clients = connected(&proxy, 12);
+    assert!(call(&mut nodes.client(1), "ACL SETUSER ann off").is_ok());
+    eventually("many steps have gone to other nodes", RENEWED, || {
+        for n in 0..100 {
+            let reply = call(&mut clients[0], &format!("SET b:{n} 1"));
+            assert!(
+                matches!(&reply, Reply::Error(why) if why.starts_with("NOPERM")),
+                "{reply:?}"
+            );
+        }
+        (proxy.metric("routed_steps_total") >= 20).then_some(())
+    });
 }
 
 #[test]

@@ -187,7 +187,8 @@ impl Output {
 
     /// Puts bytes before all unsent replies.
     pub(crate) fn prepend(&mut self, bytes: &[u8]) {
-        if self.waiting.is_empty() {
+        // On a lane, a further write costs less than moving many replies. On a socket it would be a system call.
+        if self.waiting.is_empty() && !(self.client.is_lane() && self.fresh.len() > PIECE_BYTES / 4) {
             self.fresh.extend_from_slice(bytes);
             self.fresh.rotate_right(bytes.len());
         } else {

@@ -37,6 +37,7 @@ use quorate_machine::Command;
 use quorate_machine::commands::{self, Where};
 use quorate_machine::gateway_commands::{InMulti, Tag};
 
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Session {
     pub(super) node: Node,
     pub(super) shared: Arc<Shared>,

@@ -24,6 +24,7 @@ use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use quorate_base::{Mutant, mutant};
 
@@ -80,6 +81,11 @@ struct Outbox {
     pump: Option<Waker>,
     /// Whether no further lane can be opened.
     is_closed: bool,
+    /// Whether the link ends with its last lane.
+    is_retired: bool,
+    /// When a byte has last arrived, and when the link was last seen to carry much in either direction.
+    heard_at: Option<Instant>,
+    loaded_at: Option<Instant>,
 }
 
 impl Outbox {
@@ -136,6 +142,17 @@ impl Link {
         Some(outbox.enter(id, self))
     }
 
+    /// When a byte has last arrived. The other end sends one every second, once it has got a lane.
+    #[must_use]
+    pub fn heard_at(&self) -> Option<Instant> {
+        self.0.lock().heard_at
+    }
+
+    /// Ends the link soon after its last lane. The caller opens no further one.
+    pub fn retire(&self) {
+        self.0.lock().is_retired = true;
+    }
+
     /// Ends the link when it has sent what its lanes have written.
     pub fn close(&self) {
         let mut outbox = self.0.lock();
@@ -164,6 +181,12 @@ impl Lane {
     #[must_use]
     pub fn has_ended(&self) -> bool {
         self.inbox.lock().has_ended
+    }
+
+    /// When the link was last seen to carry much. Until then, this lane may have been silent only because it waited for its turn.
+    #[must_use]
+    pub fn loaded_at(&self) -> Option<Instant> {
+        self.link.0.lock().loaded_at
     }
 
     /// Appends all that has arrived, without a copy if `target` is empty. Returns the number of bytes, or 0 at the end.

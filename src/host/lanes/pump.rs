@@ -43,6 +43,8 @@ struct Pump<'a> {
     is_shut: bool,
     woken: Vec<Waker>,
     timer: Pin<Box<Sleep>>,
+    /// Bytes that either end has got since the last beat.
+    carried: usize,
     silent_beats: u32,
     unused_beats: u32,
 }
@@ -107,6 +109,7 @@ fn deliver(
 
 impl<'a> Pump<'a> {
     fn new(link: Link, stream: Stream, accept: Option<Accept<'a>>) -> Pump<'a> {
+        link.0.lock().heard_at = Some(Instant::now());
         Pump {
             link,
             stream,
@@ -119,6 +122,7 @@ impl<'a> Pump<'a> {
             is_shut: false,
             woken: Vec::new(),
             timer: Box::pin(sleep(BEAT)),
+            carried: 0,
             silent_beats: 0,
             unused_beats: 0,
         }
@@ -144,7 +148,7 @@ impl<'a> Pump<'a> {
     /// Beats are counted and not timed, so a process that was stopped doesn't blame the other end.
     fn beat(&mut self) -> io::Result<()> {
         let (mut outbox, answers) = (self.link.0.lock(), self.accept.is_some());
-        self.silent_beats = self.silent_beats.saturating_add(1);
+        (self.silent_beats, self.carried) = (self.silent_beats.saturating_add(1), 0);
         self.unused_beats = if outbox.lanes.is_empty() {
             self.unused_beats + 1
         } else {
@@ -153,7 +157,7 @@ impl<'a> Pump<'a> {
         if !answers && self.silent_beats > SILENT_BEATS || self.unused_beats > 2 * UNUSED_BEATS {
             return Err(io::Error::new(io::ErrorKind::TimedOut, "the other end is silent"));
         }
-        if !answers && self.unused_beats >= UNUSED_BEATS {
+        if !answers && self.unused_beats >= if outbox.is_retired { 1 } else { UNUSED_BEATS } {
             outbox.is_closed = true;
             outbox.wake_pump();
         }
@@ -227,9 +231,9 @@ impl<'a> Pump<'a> {
             let taken = self.take_frames(&mut opened);
             // With the outbox unlocked, since a lane that is dropped needs it.
             if let Some(accept) = &mut self.accept {
-                opened
-                    .into_iter()
-                    .for_each(|(lane, purpose)| accept(lane, purpose));
+                for (lane, purpose) in opened {
+                    accept(lane, purpose);
+                }
             }
             taken?;
         }
@@ -250,6 +254,7 @@ impl<'a> Pump<'a> {
                 break;
             };
             rest = after;
+            self.carried += number;
             if kind != kind::OPEN {
                 deliver(&mut outbox, (kind, id, number), data, &mut self.woken)?;
             } else if self.accept.is_some() && id > outbox.last_id {
@@ -263,6 +268,10 @@ impl<'a> Pump<'a> {
             } else {
                 return Err(violation("a lane that may not be opened"));
             }
+        }
+        outbox.heard_at = Some(Instant::now());
+        if self.carried >= FRAME_BYTES {
+            outbox.loaded_at = outbox.heard_at;
         }
         let left = rest.len();
         self.input.copy_within(self.filled - left..self.filled, 0);

@@ -71,6 +71,24 @@ async fn a_lane_that_is_not_read_takes_one_window_and_delays_no_other() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lane_knows_when_others_have_filled_its_link() {
+    let (link, mut lanes) = linked(1000);
+    let ((waiting, _its_end), (mut here, mut there)) =
+        (pair(&link, &mut lanes).await, pair(&link, &mut lanes).await);
+    let mut bytes = vec![0; WINDOW_BYTES];
+    for _ in 0..2 {
+        let before = waiting.loaded_at();
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(waiting.loaded_at(), before, "beats are no load");
+        here.write_all(&bytes).await.unwrap();
+        there.read_exact(&mut bytes).await.unwrap();
+        sleep(Duration::from_millis(1)).await;
+        assert!(waiting.loaded_at() > before);
+        std::mem::swap(&mut here, &mut there);
+    }
+}
+
 #[tokio::test]
 async fn small_writes_pass_large_ones() {
     let link = Link::default();

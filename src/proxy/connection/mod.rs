@@ -31,6 +31,8 @@ use quorate_host::{BoxFuture, Duplex};
 /// If the application sends nothing for so long after a pop, an empty step confirms that it has the elements.
 const RECEIPT: Duration = Duration::from_millis(2);
 
+/// A silent node is left only after this further time. If the proxy itself was stopped, its timers fire before its links are read.
+const SECOND_LOOK: Duration = Duration::from_millis(50);
 /// A step with more bytes is taken to write any key, since each of its pieces would be parsed again.
 const PARSED_BYTES: usize = 2 << 20;
 
@@ -68,6 +70,8 @@ struct Connection {
     ticket: Option<Ticket>,
     /// When a byte has last moved on the lane.
     moved_at: Instant,
+    /// When the lane was last found silent.
+    doubted_at: Instant,
     /// Since when the oldest request has been waiting without any progress.
     waits_since: Instant,
     /// Whether the last requests have had no replies, as after `CLIENT REPLY OFF`.
@@ -99,6 +103,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: Box<dyn Duplex>, proxy: A
         phase: Phase::Serving,
         ticket: None,
         moved_at: now,
+        doubted_at: now,
         waits_since: now,
         is_muted: false,
         timer: Box::pin(sleep_until(now + SILENCE)),
@@ -218,22 +223,24 @@ impl Connection {
                     if let Err(why) = self.session.end_step(&frame, &outlook) {
                         return Ok(Err(why));
                     }
-                    self.application.has_loans = self.session.owes_receipt;
-                    let has_more = frame.more || !self.application.queued.is_empty();
-                    let failed_state = outlook.failed_state.filter(|_| has_more);
-                    // The next step confirms loans, so their replies can't wait for it.
-                    if failed_state.is_some() && !self.application.has_loans {
-                        self.application.hold(frame.data);
-                    } else {
-                        self.application.reply(frame.data);
-                    }
-                    if let Some(state) = failed_state {
-                        self.session.stay_behind_failure(state, &mut lane.output);
-                    }
                     self.failing = None;
                     if frame.makes_progress() {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }
+                    self.application.has_loans = self.session.owes_receipt;
+                    let has_more = frame.more || !self.application.queued.is_empty();
+                    let failed_state = outlook.failed_state.filter(|_| has_more);
+                    // The next step confirms loans, so their replies can't wait for it.
+                    let holds = failed_state.is_some() && !self.application.has_loans;
+                    if let Some(state) = failed_state {
+                        self.session.stay_behind_failure(state, &mut lane.output);
+                    }
+                    if !holds {
+                        let (count, kept) = (frame.bytes, frame.data.len());
+                        self.application.reply_from(&mut lane.input, count, kept);
+                        continue;
+                    }
+                    self.application.hold(frame.data);
                 }
                 b"LENT" => lane.outlook.has_loans = true,
                 b"SKIP" => lane.outlook.skipped = frame.consumed as u64,
@@ -268,7 +275,12 @@ impl Connection {
             _ => Ok(()),
         };
         if self.leave_guest(why, now) {
-            return may_go_on;
+            // A guest may fail although all nodes are well, as after `SELECT`. No node has to be found then.
+            return if now < self.waits_since + GUEST_SILENCE {
+                Ok(())
+            } else {
+                may_go_on
+            };
         }
         let last = match &self.way {
             Way::Linked(lane) => format!("{}: {why}", lane.seat.address()),
@@ -351,15 +363,36 @@ impl Connection {
         self.held.take_if(is_free).map(|held| held.bytes)
     }
 
+    /// When the lane has been quiet for too long.
+    fn silent_at(&mut self, now: Instant) -> Instant {
+        let Way::Linked(lane) = &self.way else {
+            return now + SILENCE;
+        };
+        if !self.session.is_open {
+            let is_due = self.session.owes_receipt && !self.application.is_behind();
+            return self.moved_at + if is_due { RECEIPT } else { SILENCE };
+        }
+        let patience = if lane.seat.is_guest {
+            GUEST_SILENCE
+        } else {
+            SILENCE
+        };
+        if self.moved_at + patience <= now {
+            self.moved_at = self.moved_at.max(lane.loaded_at().unwrap_or(self.moved_at));
+        }
+        let silent_at = self.moved_at + patience;
+        if silent_at > now {
+            return silent_at;
+        }
+        if self.doubted_at < silent_at {
+            self.doubted_at = now;
+        }
+        self.doubted_at + SECOND_LOOK
+    }
+
     /// Acts on the time limits that have passed, and sets the timer for the next one. Returns whether anything has happened.
     fn check_timer(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
-        let is_due = self.session.owes_receipt && !self.session.is_open && !self.application.is_behind();
-        let patience = match &self.way {
-            _ if is_due => RECEIPT,
-            Way::Linked(lane) if lane.seat.is_guest && self.session.is_open => GUEST_SILENCE,
-            _ => SILENCE,
-        };
-        let silent_at = self.moved_at + patience;
+        let silent_at = self.silent_at(now);
         if let Way::Linked(lane) = &mut self.way
             && silent_at <= now
         {

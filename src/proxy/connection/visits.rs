@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::{Connection, Way};
 use crate::node_lane::{NodeLane, SILENCE};
 use crate::requests::Hint;
+use crate::session::PIECE_BYTES;
 use quorate_base::{Mutant, mutant};
 use quorate_host::BoxFuture;
 
@@ -89,15 +90,15 @@ impl Connection {
             return false;
         };
         let (sent, home_at) = (&self.session.sent, self.visits.home());
-        if current.may_roam && sent.len() > RESENT_BYTES {
-            return true;
-        }
         if current.seat.is_guest && !current.may_roam {
             self.visits.steps_at_home = self.visits.steps_at_home.max(STEPS_AT_HOME / 4);
         }
         let home = home_at.map_or(current, |at| &self.visits.parked[at]);
         // A step at home shows that it is alive, keeps its `timeout` from closing the connection, and tells of a monitor.
         let is_due = now >= home.used_at + SILENCE;
+        if current.may_roam && sent.len() > if is_due { PIECE_BYTES } else { RESENT_BYTES } {
+            return true;
+        }
         let first = if sent.is_empty() {
             &self.application.queued[..bytes]
         } else {

@@ -28,6 +28,9 @@ pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 pub(super) const ABORTS_MAX: usize = 10;
 const ABORT_PAUSE: Duration = Duration::from_millis(20);
 
+/// How many requests of a step are answered, and the one that blocks.
+type Ran = (usize, Option<Waiter>);
+
 pub(super) fn gone() -> StepOutcome {
     StepOutcome::Elsewhere("TRYAGAIN the node is closing this connection".into())
 }
@@ -342,20 +345,20 @@ impl Session {
         to_queue: Vec<Vec<Bytes>>,
         once: Option<ClientsNumber>,
         requests: Requests,
-    ) -> BoxFuture<'static, (Box<Session>, (usize, Option<Waiter>))> {
+    ) -> BoxFuture<'static, (Box<Session>, Ran)> {
         Box::pin(elsewhere(async move {
             let ran = self.run_step(to_queue, once, requests).await;
             (self, ran)
         }))
     }
 
-    /// Returns how many requests are answered, and the one that blocks. `once` is the number for the last one.
+    /// `once` is the number for the last request.
     async fn run_step(
         &mut self,
         to_queue: Vec<Vec<Bytes>>,
         once: Option<ClientsNumber>,
         mut requests: Requests,
-    ) -> (usize, Option<Waiter>) {
+    ) -> Ran {
         for request in &to_queue {
             Box::pin(self.reply_to(request, Instant::now())).await;
         }

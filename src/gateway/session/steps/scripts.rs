@@ -51,7 +51,7 @@ fn is_noted(scripts: &[u8], sha: &[u8]) -> bool {
 }
 
 /// The script that a request calls by its SHA-1.
-fn called(request: &[Bytes]) -> Option<String> {
+pub(super) fn called(request: &[Bytes]) -> Option<String> {
     let sha = request
         .get(1)
         .filter(|_| is(request, "evalsha") || is(request, "evalsha_ro"))?;

@@ -44,6 +44,9 @@ pub(super) struct State {
     pub loans: Bytes,
     /// The last step of which the client was told that it takes only a part of the writes; see `outlook.rs`.
     pub announced: u64,
+    /// Only on a lane: the user that has run the last request. Without `AUTH`, a certificate and the users of that time decide it, so a guest
+    /// may find another one.
+    pub user: Bytes,
     pub setters: Arc<Vec<Vec<Bytes>>>,
 }
 
@@ -82,6 +85,7 @@ impl State {
             ref watched,
             ref loans,
             announced,
+            user: _,
             setters: _,
         } = *self;
         let first = [
@@ -104,6 +108,7 @@ impl State {
         (a.0, a.2, a.4) == (b.0, b.2, b.4)
             && is_same((a.1, b.1))
             && a.3.into_iter().zip(b.3).all(is_same)
+            && is_same((&self.user, &other.user))
             && self.setters == other.setters
     }
 
@@ -113,7 +118,7 @@ impl State {
         let mut numbers = first.map(digits).to_vec();
         numbers.push(read_ids.clone());
         numbers.extend(later.map(digits).into_iter().chain(blobs.map(Bytes::clone)));
-        numbers.push(digits(announced));
+        numbers.extend([digits(announced), self.user.clone()]);
         let mut out = BytesMut::new();
         for request in std::iter::once(&numbers).chain(self.setters.iter()) {
             header(&mut out, '*', request.len());
@@ -154,6 +159,7 @@ impl State {
             watched: numbers.get(12).cloned().unwrap_or_default(),
             loans: numbers.get(13).cloned().unwrap_or_default(),
             announced: number(14).unwrap_or(0) as u64,
+            user: numbers.get(15).cloned().unwrap_or_default(),
             setters: setters.iter().all(sets).then(|| Arc::new(setters.to_vec()))?,
         })
     }
@@ -193,6 +199,10 @@ impl Session {
         state.queued += count;
         state.apart = state.apart.saturating_sub(count);
         state.aborts = 0;
+        let user = &self.state.login.account.name;
+        if self.client.is_lane() && state.user != user {
+            state.user = user.clone();
+        }
         state.read_ids = Bytes::new();
         state.muted = self.replies.muted();
         state.has_begun = self.transaction.has_begun();

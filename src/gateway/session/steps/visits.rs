@@ -15,7 +15,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::cut::{Kind, is};
-use super::scripts::Missed;
+use super::scripts::{Missed, called};
 use super::state::State;
 use super::unconsumed::Unconsumed;
 use super::{StepOutcome, Steps, add_line};
@@ -86,7 +86,7 @@ impl Session {
         }
         self.replies.step = None;
         if self.client.is_guest() {
-            // The home is still there, so no failover has lost a script.
+            // A guest leaves a script that it lacks to the home, which knows whether a failover has lost it.
             steps.missed = Missed::default();
         } else {
             // For `WAIT`.
@@ -112,12 +112,16 @@ impl Session {
         }
         // Apart from data commands, a burst has only `PUBLISH` and whole transactions.
         let leaves_nothing = |request: &Vec<Bytes>| match commands::find(&request[0]) {
+            Some(spec) if spec.group == "scripting" => {
+                called(request).is_none_or(|sha| self.node.scripts().find(&sha).is_some())
+            }
             Some(spec) => spec.waiting().is_none() && spec.group != "lock",
             None => kind == Kind::Burst || is(request, "quit"),
         };
         let is_plain = kind != Kind::Once && steps.state.queued == 0 && !steps.state.has_begun;
+        let is_same_user = self.has_mobile_login() && steps.state.user == self.state.login.account.name;
         if is_plain
-            && self.has_mobile_login()
+            && (is_same_user || count == 0)
             && steps.unconsumed.requests()[..count].iter().all(leaves_nothing)
         {
             return Ok(());

@@ -12,7 +12,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, timeout};
 
 use crate::node_lane::{NodeLane, SILENCE};
-use crate::place::{Dialler, Place, Seat};
+use crate::place::{Dialler, Place, SUSPECT, Seat};
 use crate::requests::Hint;
 use crate::routes::Routes;
 use crate::session::{Frame, message};
@@ -186,6 +186,11 @@ impl Nodes {
                 table.places.push(Place::new(address, false, &self.dialler));
             }
         }
+        for place in table.places.iter().filter(|place| place.is_given) {
+            place
+                .is_announced
+                .store(told().any(|address| address == place.address), Ordering::Relaxed);
+        }
     }
 
     fn learn_routes(&self, routes: Routes) {
@@ -260,7 +265,14 @@ impl Nodes {
     /// `proxy` is where the application has reached the proxy.
     async fn greet(&self, seat: Seat, proxy: &str, purpose: Purpose) -> io::Result<Box<NodeLane>> {
         let mut lane = seat.place.open(&self.dialler, purpose).await?;
-        let cluster = self.identity.resumable(seat.address(), &mut lane, proxy).await?;
+        let greeted = timeout(SUSPECT, self.identity.resumable(seat.address(), &mut lane, proxy)).await;
+        let cluster = if let Ok(greeted) = greeted {
+            greeted?
+        } else {
+            // If the link is to blame, it is replaced now.
+            lane = seat.place.open(&self.dialler, purpose).await?;
+            self.identity.resumable(seat.address(), &mut lane, proxy).await?
+        };
         seat.place.trust();
         Ok(NodeLane::new(lane, seat, cluster))
     }
@@ -318,59 +330,4 @@ impl Nodes {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn nodes() -> Nodes {
-        let dialler = Dialler::new(Arc::new(quorate_host::Tcp), 1);
-        let nodes = Nodes::new(dialler, &["a:1".into(), "a:1".into()], Some("west".into()));
-        nodes.follow(Some("old".into()));
-        nodes.learn_addresses("old", b"a:1 b:1 c:1");
-        nodes
-    }
-
-    fn seats(nodes: &Nodes, start: &Start, count: usize) -> Vec<Seat> {
-        (0..count)
-            .map(|_| Seat::at(&nodes.table.lock().order(start)[0], Purpose::Client))
-            .collect()
-    }
-
-    fn counts(nodes: &Nodes) -> Vec<usize> {
-        nodes.homes().into_iter().map(|(_, homes)| homes).collect()
-    }
-
-    #[test]
-    fn a_few_connections_stay_together_and_many_spread() {
-        let nodes = nodes();
-        let few = seats(&nodes, &Start::Spread(None), RUN);
-        assert_eq!(counts(&nodes), [RUN, 0, 0]);
-        let _many = seats(&nodes, &Start::Spread(None), 300);
-        assert!(counts(&nodes).iter().all(|links| links.abs_diff(101) <= RUN));
-        few[0].place.avoid(&"it is dead");
-        let _moved = seats(&nodes, &Start::Spread(Some("a:1".into())), 100);
-        assert!(counts(&nodes)[1..].iter().all(|links| links.abs_diff(151) <= RUN));
-    }
-
-    #[test]
-    fn another_cluster_ends_the_learned_addresses() {
-        let nodes = nodes();
-        nodes.follow(Some("new".into()));
-        nodes.learn_addresses("old", b"b:1");
-        assert_eq!(nodes.homes(), [("a:1".into(), 0)]);
-    }
-
-    #[test]
-    fn connections_are_at_home_in_the_zone_while_a_node_there_serves() {
-        let nodes = nodes();
-        nodes.learn_routes(Routes::read(
-            b"",
-            b"node 1 a:1 east\nnode 2 b:1 west\nnode 3 c:1 east",
-            Some("west"),
-        ));
-        let near = seats(&nodes, &Start::Spread(None), 20);
-        assert!(counts(&nodes) == [0, 20, 0] && !nodes.table.lock().is_uneven());
-        near[0].place.avoid(&"it is dead");
-        let _far = seats(&nodes, &Start::Spread(None), 20);
-        assert!(matches!(counts(&nodes)[..], [8.., 20, 8..]));
-    }
-}
+mod tests;
