@@ -63,7 +63,7 @@ impl Drop for Share {
     }
 }
 
-/// [`render`] explains them.
+/// [`render`] and [`add_counters`] explain them.
 #[derive(Default)]
 pub(crate) struct Metrics {
     pub accepted: Counter,
@@ -109,6 +109,11 @@ fn render(shared: &Shared) -> String {
     ] {
         page.gauge(name, help, value);
     }
+    add_counters(all, &mut page);
+    page.into_text()
+}
+
+fn add_counters(all: &Metrics, page: &mut Page) {
     for (name, help, counter) in [
         (
             "quorate_proxy_accepted_connections_total",
@@ -148,7 +153,6 @@ fn render(shared: &Shared) -> String {
     ] {
         page.counter(name, help, counter.get());
     }
-    page.into_text()
 }
 
 async fn ready(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {

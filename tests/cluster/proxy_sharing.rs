@@ -94,7 +94,7 @@ fn each_connection_is_a_client_of_its_own_on_a_shared_socket() {
 
 #[test]
 #[cfg(target_os = "linux")]
-#[ignore = "extended suite"]
+#[ignore = "takes long: `bash tests/long` runs it"]
 fn idle_connections_take_little_memory_and_few_sockets() {
     quorate::host::files::raise_limit();
     let nodes = Nodes::start(|text| text);

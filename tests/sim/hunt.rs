@@ -159,8 +159,8 @@ hunts! {
         window_ignored: 0, "a link has broken without a fault";
         visit_keeps_number: 0, "not once and in order";
         guest_keeps_login: 0, "not once and in order";
-        lost_visit_renumbered: 0, "not once and in order";
-        abandoned_keys_unheld: 0, "a write of a closed connection is out of order";
+        lost_visit_renumbered: 1, "not once and in order";
+        abandoned_keys_unheld: 1, "a write of a closed connection is out of order";
     }
     OF_RECEIPTS {
         deliveries_untold: 0, "a popped element comes twice";

@@ -38,9 +38,9 @@ pub(crate) struct Client {
     /// The common name of the certificate with which the client has connected.
     pub(super) certified: OnceLock<String>,
     /// If the client is behind a proxy: the address at which it has reached that. Empty for a Unix socket.
-    proxy: OnceLock<String>,
+    pub(super) proxy: OnceLock<String>,
     /// Set if it is a lane of a link.
-    lane: OnceLock<Purpose>,
+    pub(super) lane: OnceLock<Purpose>,
     /// Whether protected mode applies to it.
     pub is_exposed: AtomicBool,
     pub since: Instant,
@@ -156,28 +156,6 @@ impl Client {
     #[must_use]
     pub(crate) fn is_spared(&self) -> bool {
         self.seen.lock().spared
-    }
-
-    pub(crate) fn note_proxy(&self, address: String) {
-        self.proxy.get_or_init(|| address);
-    }
-
-    #[must_use]
-    pub(crate) fn proxy(&self) -> Option<&str> {
-        self.proxy.get().map(String::as_str)
-    }
-
-    pub(crate) fn note_lane(&self, purpose: Purpose) {
-        self.lane.get_or_init(|| purpose);
-    }
-
-    pub(crate) fn is_lane(&self) -> bool {
-        self.lane.get().is_some()
-    }
-
-    /// Whether it runs single steps of a connection that is listed at another node.
-    pub(crate) fn is_guest(&self) -> bool {
-        self.lane.get() == Some(&Purpose::Guest)
     }
 
     /// The most memory that waiting replies may take, by the user's rule `limit:replies`.

@@ -14,6 +14,7 @@ mod logins;
 pub(crate) mod measuring;
 pub(crate) mod output;
 pub(crate) mod pause;
+mod proxied;
 pub(crate) mod reserve;
 pub(crate) mod signal;
 mod totals;

@@ -218,8 +218,8 @@ impl Connection {
             ..
         } = self;
         let mut quitting = None;
-        // This closes the lanes, unless the `END` of the current one is needed.
-        if let Way::Linked(mut lane) = way {
+        // This closes the lanes, unless the `END` of the current one is needed. An attempt to connect must go now: others wait for its link.
+        if let Some(mut lane) = way.into_lane() {
             node = Some(lane.seat.address().into());
             let parked = visits.parked.iter_mut().map(Box::as_mut);
             let has_quit = matches!(end, End::Closed) && session.quit(parked.chain([lane.as_mut()]));

@@ -41,6 +41,15 @@ enum Way {
     Linked(Box<NodeLane>),
 }
 
+impl Way {
+    fn into_lane(self) -> Option<Box<NodeLane>> {
+        match self {
+            Way::Dialling(_) => None,
+            Way::Linked(lane) => Some(lane),
+        }
+    }
+}
+
 /// Requests that wait for the writes of closed connections.
 struct Held {
     bytes: usize,
