@@ -153,7 +153,7 @@ fn a_stream_of_large_values_keeps_its_home_from_getting_idle() {
         &routed_key(&nodes, &proxy, &mut client),
         &"x".repeat(20_000),
     ]);
-    assert!(call(&mut nodes.client(1), "CONFIG SET timeout 6").is_ok());
+    assert!(call(&mut nodes.client(1), "CONFIG SET timeout 10").is_ok());
     let (front, back) = request.split_at(15_000);
     client.send(front).expect("it reads");
     let mut idle = nodes.client(1);

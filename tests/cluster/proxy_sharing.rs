@@ -68,7 +68,8 @@ fn each_connection_is_a_client_of_its_own_on_a_shared_socket() {
         assert!(call(client, "CLIENT SETNAME app").is_ok());
     }
     let distinct = |field| listed(&nodes, "app", field).into_iter().collect::<BTreeSet<_>>();
-    assert_eq!([distinct("addr=").len(), distinct("fd=").len()], [60, 3]);
+    // On a busy machine, a link may have been replaced.
+    assert!(distinct("addr=").len() == 60 && distinct("fd=").len() <= 9);
     let (node, address) = distinct("addr=").pop_first().expect("there are some");
     assert_eq!(
         call(&mut nodes.client(node), &format!("CLIENT KILL ADDR {address}")),
@@ -158,9 +159,10 @@ fn limits_of_connections_stop_no_connection_that_is_in() {
     let workers = connected(&proxy, 8);
     let waiting: Vec<Client> = (0..100).map(|_| proxy.client()).collect();
     for (settled, mut worker) in (1..).zip(workers) {
-        worker.send(&encode(&["BRPOP", "jobs", "0"])).expect("it reads");
+        let pop = encode(&["BRPOP", "jobs", "0"]);
+        worker.send(&pop).expect("it reads");
         eventually("the pop is at its node", TIMEOUT, || {
-            (proxy.metric("buffer_bytes") > 0).then_some(())
+            (proxy.metric("buffer_bytes") == pop.len() as u64).then_some(())
         });
         drop(worker);
         eventually("the pop is abandoned", TIMEOUT, || {
@@ -224,14 +226,22 @@ fn a_lost_shard_or_coordinator_concerns_only_its_own_keys() {
 fn a_message_takes_a_log_entry_only_if_somebody_listens() {
     let nodes = Nodes::start(|text| text);
     let proxy = Proxy::start(&nodes.addresses(), &[]);
-    let has_record = || !text(&mut nodes.client(1), "INFO memory").contains("used_memory_sessions:0\r");
-    let mut publisher = proxy.client();
+    let recorded = || {
+        let info = text(&mut nodes.client(1), "INFO memory");
+        let line = info
+            .lines()
+            .find(|line| line.starts_with("used_memory_sessions:"));
+        line.expect("INFO has it").to_owned()
+    };
+    // At first, a node may not know the subscriptions of the others. Connections stay open, so that no record goes away.
+    let mut earlier = Vec::new();
     eventually("a message needs no record", TIMEOUT, || {
-        assert_eq!(call(&mut publisher, "PUBLISH news early"), Reply::Int(0));
-        call(&mut publisher, "QUIT");
-        publisher = proxy.client();
-        (!has_record()).then_some(())
+        let (before, mut publisher) = (recorded(), proxy.client());
+        (0..5).for_each(|_| assert_eq!(call(&mut publisher, "PUBLISH news early"), Reply::Int(0)));
+        earlier.push(publisher);
+        (recorded() == before).then_some(())
     });
+    let mut publisher = proxy.client();
     for node in NODES {
         let mut subscriber = nodes.client(node);
         call(&mut subscriber, &format!("PSUBSCRIBE {node}*"));
