@@ -1,19 +1,23 @@
 //! Decides whether a step that may write gets its number, under which id the cluster records it, and which number is next.
 
+use std::time::Duration;
+
+use tokio::time::Instant;
+
 use super::cut::is;
 use super::{FIRST_NUMBER, StepOutcome, Steps};
 use crate::access::doors::Refused;
 use crate::session::requests::Session;
 use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, mutant};
 
-/// The coordinator that a session prefers is chosen again after so many steps.
-const PREFERRED_STEPS: u32 = 64;
+/// The coordinator that a session prefers is chosen again after this time, since leaders move.
+const PREFERRED_FOR: Duration = Duration::from_millis(250);
 /// At most so many numbers are passed over. Those of 32 steps in a row share an entry in the state (`receipts.rs`).
 const SKIPPED: u64 = 8;
 
-/// The coordinator to which the numbers of a session should lead, and for how many more steps.
+/// The coordinator to which the numbers of a session should lead, and until when.
 #[derive(Default)]
-pub(super) struct Preferred(Option<GroupId>, u32);
+pub(super) struct Preferred(Option<GroupId>, Option<Instant>);
 
 impl Session {
     /// Numbers a step of `count` requests, or ends it.
@@ -77,12 +81,15 @@ impl Session {
         if !self.client.is_lane() {
             return next;
         }
-        let (planner, Preferred(preferred, left)) = (self.node.planner(), &mut steps.preferred);
+        let (planner, Preferred(preferred, until)) = (self.node.planner(), &mut steps.preferred);
         let session = self.state.login.session_owner().session(steps.id.session);
-        if *left == 0 {
-            (*preferred, *left) = (planner.common_coordinator(session as u64), PREFERRED_STEPS);
+        let now = Instant::now();
+        if until.is_none_or(|until| until <= now) {
+            (*preferred, *until) = (
+                planner.common_coordinator(session as u64),
+                Some(now + PREFERRED_FOR),
+            );
         }
-        *left -= 1;
         let suits = |&seq: &u64| {
             preferred.is_none_or(|group| planner.coordinator_of(RequestId { session, seq }) == group)
         };
