@@ -12,7 +12,7 @@ use crate::session::{Frame, Session};
 use quorate_host::lanes::Purpose;
 
 const ROUND: Duration = Duration::from_secs(2);
-/// So many rounds without an answer at a given address are more than a restart.
+/// The warning waits for three rounds without an answer at a given address, so that a restart causes none.
 const MISSED_ROUNDS: u32 = 3;
 const WARN_EVERY: Duration = Duration::from_secs(600);
 

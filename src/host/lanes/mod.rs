@@ -58,7 +58,7 @@ pub enum Purpose {
 /// The part of a lane that the pump changes.
 struct Inbox {
     bytes: Vec<u8>,
-    /// So many of them are read already.
+    /// The offset of the first unread byte.
     start: usize,
     /// How many more bytes the other end may send, and how many this one may.
     room: usize,
