@@ -381,15 +381,15 @@ impl Connection {
             let is_due = self.session.owes_receipt && !self.application.is_behind();
             return self.moved_at + if is_due { RECEIPT } else { SILENCE };
         }
-        let patience = if lane.seat.is_guest {
+        let limit = if lane.seat.is_guest {
             GUEST_SILENCE
         } else {
             SILENCE
         };
-        if self.moved_at + patience <= now {
+        if self.moved_at + limit <= now {
             self.moved_at = self.moved_at.max(lane.loaded_at().unwrap_or(self.moved_at));
         }
-        let silent_at = self.moved_at + patience;
+        let silent_at = self.moved_at + limit;
         if silent_at > now {
             return silent_at;
         }
