@@ -2,7 +2,8 @@
 image: ""
 imagePullSecrets: []
 
-# Number of nodes. Before you lower it, remove the last nodes from the cluster: deploy/README.md.
+# Number of nodes. Before you lower it, remove the last nodes from the cluster: deploy/README.md. While it is unchanged, upgrades keep
+# the number that `kubectl scale` has set.
 nodes: 3
 # How many of them form the cluster, which begins when all of these run. The others join it. Can't be changed later. Prefer 3: a single one
 # needs a restart with `settings.existing: true` before others can join.
@@ -48,6 +49,8 @@ tolerations: []
 upgradeUnready: 0
 # Deletes pods that haven't reported their removal.
 forceScaleIn: 0
+# Applies `nodes` although `kubectl scale` has set another number. Helm 4 also needs --force-conflicts.
+forceNodes: 0
 
 # A CronJob takes backups if `url` or `claim` is set.
 backup:

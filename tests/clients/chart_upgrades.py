@@ -10,6 +10,7 @@ It takes long: `bash tests/long` runs it.
 """
 
 import contextlib
+import json
 import pathlib
 import re
 import signal
@@ -68,10 +69,26 @@ class Operator:
     def follow(self, refusal: str) -> str:
         """Runs the commands in a refusal, and returns the options that it advises."""
         self.run("\n".join(re.findall(r"(?m)^    kubectl .*", refusal)))
-        return " ".join(re.findall(r"--set (?:'.*'|\w+=[\w.]*\w)", refusal))
+        return " ".join(re.findall(r"--force-conflicts|--set (?:'.*'|\w+=[\w.]*\w)", refusal))
+
+    def scale(self, count: int) -> None:
+        self.run(f"kubectl scale statefulset {RELEASE} --replicas={count}")
+        self.wait_ready()
+
+    def remove(self, *pods: int) -> None:
+        """Removes the nodes of these pods, and waits until Kubernetes knows that they have exited."""
+        address = f"--addr={RELEASE}:6379"
+        ids = {row["client"].rpartition(":")[2]: row["id"] for row in json.loads(self.pods.run(1, ["nodes", "--json", address]).stdout)}
+        for pod in pods:
+            ran = self.pods.run(1, ["nodes", "remove", str(ids[str(self.pods.ports[pod])]), address])
+            assert ran.returncode == 0, ran
+        self.wait_ready(self.count() - len(pods))
 
     def workload(self) -> Object:
         return self.plane.request("GET", f"{APPS}/statefulsets/{RELEASE}")
+
+    def count(self) -> int:
+        return self.workload()["spec"]["replicas"]
 
     def wait_ready(self, count: int | None = None) -> None:
         """Waits until the StatefulSet is rolled out, or else until only `count` pods are ready."""
@@ -138,6 +155,66 @@ def an_override_counts_for_one_upgrade(operator: Operator) -> None:
     operator.fails("", "a node is not ready")
     operator.upgrade(f"--set nodes=4 {operator.follow(operator.fails('--set nodes=4', 'pod cache-5 may still hold replicas'))}")
     operator.fails("--set nodes=3", "pod cache-4 may still hold replicas")
+
+
+def helm_goes_on_after_kubectl_scale(operator: Operator) -> None:
+    operator.install()
+    operator.scale(6)
+    before = operator.uids()
+    # An earlier chart has left no record of `nodes`. A higher number may then be a request, or what the release had before.
+    operator.run(f"kubectl annotate statefulset {RELEASE} quorate/nodes-")
+    operator.fails("--set nodes=7", "set `nodes` to 6")
+    for options in ("--set backup.claim=backups", "--set backup.keep=3"):
+        assert "keeps its 6 pods" in operator.upgrade(options)
+    assert "keeps its" not in operator.upgrade("--set nodes=6")
+    operator.fails("--set nodes=3", "pod cache-4 may still hold replicas")
+    equal((operator.count(), operator.uids()), (6, before))
+
+    # kubectl still owns the number. The refusal comes before any change, and after one takeover, `nodes` is enough.
+    options = operator.follow(operator.fails("--set nodes=7,backup.keep=4", "kubectl has set the number of pods"))
+    equal(json.loads(operator.run(f"helm status {RELEASE} --output json"))["version"], 4)
+    operator.upgrade(f"--set nodes=7 {options}")
+    operator.wait_ready(7)
+    operator.remove(7)
+    operator.upgrade("--set nodes=6")
+    operator.wait_ready()
+
+    # A removed node's pod doesn't come back. A rollback, which has no checks, can't bring it back either.
+    operator.remove(6)
+    operator.scale(5)
+    assert "keeps its 5 pods" in operator.upgrade()
+    refused = operator.plane.shell(f"helm rollback {RELEASE} 6")
+    assert refused.returncode != 0 and ".spec.replicas" in refused.stderr, refused
+    equal(operator.count(), 5)
+    operator.remove(4, 5)
+    operator.upgrade(f"--set nodes=3 {operator.follow(operator.fails('--set nodes=3', 'kubectl has set the number of pods'))}")
+    operator.wait_ready()
+
+    # Back to the number that Helm has had all along.
+    operator.run(f"kubectl delete pvc data-{RELEASE}-4")
+    operator.scale(4)
+    revision = json.loads(operator.run(f"helm status {RELEASE} --output json"))["version"] + 1
+    operator.fails(f"--force-conflicts --set forceNodes={revision}", "pod cache-4 may still hold replicas")
+    operator.remove(4)
+    operator.upgrade(operator.follow(operator.fails("--set nodes=3", "kubectl has set the number of pods")))
+    operator.wait_ready()
+    equal(operator.uids(), {name: before[name] for name in ("cache-1", "cache-2", "cache-3")})
+    equal(operator.keys(), KEYS)
+
+
+def a_scaled_count_outlives_the_statefulset(operator: Operator) -> None:
+    operator.install()
+    operator.scale(4)
+    before, larger = operator.uids(), "--set storage.size=20Gi"
+    operator.upgrade(f"{larger} {operator.follow(operator.fails(larger, "can't enlarge volumes"))}")
+    operator.wait_ready()
+    equal(operator.uids(), before)
+
+    operator.scale(5)
+    lose(operator, 1, 2, 3, 4, 5)
+    operator.fails("--set 'recover.survivors={1,2},recover.lost={3,4}'", "fewer than the 5 nodes")
+    options = operator.follow(operator.fails("--set 'recover.survivors={1,2,5},recover.lost={3,4}'", "Stop all nodes"))
+    assert "--set nodes=5" in options, options
 
 
 def volumes_grow_without_a_restart(operator: Operator) -> None:
@@ -245,6 +322,8 @@ def a_joined_survivor_starts_before_the_first_pod(operator: Operator) -> None:
 TESTS = (
     the_previous_release_is_upgraded_and_rolled_back,
     an_override_counts_for_one_upgrade,
+    helm_goes_on_after_kubectl_scale,
+    a_scaled_count_outlives_the_statefulset,
     volumes_grow_without_a_restart,
     a_restore_from_a_bucket_runs_once,
     two_survivors_of_five_recover_once,

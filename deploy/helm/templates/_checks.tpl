@@ -7,12 +7,13 @@
 {{- include "quorate.checkNames" . }}
 {{- include "quorate.checkVolumes" . }}
 {{- include "quorate.checkPods" . }}
+{{- include "quorate.checkScale" . }}
 {{- end }}
 {{- end }}
 
 {{/* A first pod that would create a second cluster on an empty volume lets no other join. */}}
 {{- define "quorate.checkGrowth" -}}
-{{- if and (eq (include "quorate.bootstrapCount" . | int) 1) (gt (int .Values.nodes) 1) }}
+{{- if and (eq (include "quorate.bootstrapCount" . | int) 1) (gt (include "quorate.nodes" . | int) 1) }}
 {{- $isSet := (include "quorate.settings" . | fromJson).existing | include "quorate.isOn" }}
 {{- $steps := "upgrade with --set nodes=1,settings.existing=true, which restarts the pod, and raise nodes when it is ready again" }}
 {{- /* Kubernetes restarts pod 1 only when the new pods are ready, and they would wait for that restart. */}}
@@ -63,11 +64,12 @@
 {{- end }}
 {{- end }}
 
+{{- $nodes := include "quorate.nodes" . | int }}
 {{- $isUnready := false }}
 {{- range untilStep $first (add1 $last | int) 1 }}
 {{- $state := get $pods (toString .) | default dict | include "quorate.podState" }}
 {{- $isForced := include "quorate.overrides" (dict "root" $ "name" "forceScaleIn") }}
-{{- if le . (int $.Values.nodes) }}
+{{- if le . $nodes }}
 {{- $isUnready = or $isUnready (ne $state "ready") }}
 {{- /* Counting pods is not enough: the chart knows neither the number of replicas nor the members that have no pod. */}}
 {{- else if and (ne $state "removed") (not $isForced) }}

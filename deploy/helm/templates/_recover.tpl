@@ -24,7 +24,7 @@
 {{- fail "set both recover.survivors, the numbers of the pods whose volumes are left, and recover.lost, the ids of all other nodes" }}
 {{- end }}
 {{- $name := .root.Release.Name }}
-{{- $nodes := int .root.Values.nodes }}
+{{- $nodes := include "quorate.nodes" .root | int }}
 {{- $claims := include "quorate.installedClaims" .root | fromJson }}
 {{- range .request.survivors }}
 {{- $claim := get $claims (toString .) }}
@@ -70,6 +70,7 @@
 {{- $domain := include "quorate.domain" .root | trimPrefix (printf ".%s.svc." $release.Namespace) }}
 {{- $options = printf "%s --set clusterDomain=%s" $options ($domain | default "none") }}
 {{- end }}
+{{- $options = print $options (include "quorate.nodesOption" .root) }}
 {{- $warning := "a recovery gives up whatever only the lost nodes had." }}
 {{- if $steps }}
 {{- fail (printf "%s Stop all nodes, and delete the volumes of the lost ones:\n%s\n\nThen repeat the upgrade with this instead:\n\n    %s\n"

@@ -14,6 +14,9 @@
 {{- $class := .spec.storageClassName | default "" }}
 {{- $kubectl := printf "\n    kubectl --namespace %s" $.Release.Namespace }}
 {{- $orphan := printf "%s delete statefulset %s --cascade=orphan\n" $kubectl $.Release.Name }}
+{{- with include "quorate.nodesOption" $ }}
+{{- $orphan = printf "%s\nThe upgrade then also needs%s, which only the StatefulSet knows now.\n" $orphan . }}
+{{- end }}
 {{- if or (lt $growth 0) (ne $class ($.Values.storage.className | default "")) }}
 {{- fail (printf (print "volumes can't shrink or change their class: set storage.size=%v and storage.className=%q again. To change only "
   "future volumes, run this, which stops no pod, and repeat the upgrade:\n%s") .spec.resources.requests.storage $class $orphan) }}

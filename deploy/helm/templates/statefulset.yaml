@@ -7,7 +7,6 @@
 {{- end }}
 {{- include "quorate.checkUpgrade" . }}
 {{- include "quorate.checkGrowth" . }}
-{{- $first := include "quorate.firstPod" . }}
 {{- /* Without this, the cluster autoscaler never removes a machine with such a pod. */}}
 {{- $annotations := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
 apiVersion: apps/v1
@@ -16,13 +15,14 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
   annotations:
+    quorate/nodes: {{ int .Values.nodes | quote }}
     quorate/upgrade-unready: {{ eq (toString .Values.upgradeUnready) "true" | quote }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
-  replicas: {{ sub (add1 .Values.nodes) $first }}
+  replicas: {{ include "quorate.replicas" . }}
   # Pod 1 runs node 1.
   ordinals:
-    start: {{ $first }}
+    start: {{ include "quorate.firstPod" . }}
   # No node is ready without a quorum. OrderedReady would wait for that before it starts the missing pods.
   podManagementPolicy: Parallel
   selector:

@@ -61,11 +61,15 @@ class Kubelet:
             self.pods.start(number, container)
             self.uids[number] = pod["metadata"]["uid"]
         was_ready = any(status["ready"] for status in pod["status"].get("containerStatuses", ()))
-        # A node is ready until its machine goes down, so the probes of a cluster at rest take no time.
-        is_ready = number not in self.down and ((was_ready and not self.down) or self.pods.status(number)["ready"])
-        if is_ready != was_ready or pod["status"]["phase"] == "Pending":
-            statuses = [{"name": container["name"], "image": container["image"], "ready": is_ready}]
-            conditions = [{"type": "Ready", "status": str(is_ready)}]
+        if number in self.down:
+            status = {"ready": False}
+        elif was_ready and not self.down and self.pods.processes[number].poll() is None:
+            status = {"ready": True}  # so the probes of a cluster at rest take no time
+        else:
+            status = self.pods.status(number)
+        if status["ready"] != was_ready or pod["status"]["phase"] == "Pending":
+            statuses = [{"name": container["name"], "image": container["image"], **status}]
+            conditions = [{"type": "Ready", "status": str(status["ready"])}]
             self.report("pods", pod, {"phase": "Running", "conditions": conditions, "containerStatuses": statuses})
 
     def run_job(self, job: str, pod: Object) -> None:
