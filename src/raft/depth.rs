@@ -13,19 +13,22 @@ use quorate_base::bounds::BATCHES_IN_FLIGHT_MAX;
 
 /// One entry is in flight for each such time in a round. It is somewhat more than the processor time that an entry costs on three nodes.
 const SPACING: Duration = Duration::from_micros(750);
+/// A round is congested if it takes so many times as long as the shortest.
+const CONGESTED: u32 = 8;
 /// A round counts as recent for at least this many entries.
 const WINDOW: u32 = 20_000;
 
+/// The shortest recent round of a log entry, or of a batch of transactions.
 #[derive(Default)]
-pub(crate) struct Depth {
-    /// The shortest rounds of the window before and of this one.
+pub struct Rounds {
+    /// Those of the window before and of this one.
     shortest: [Option<Duration>; 2],
     entries: u32,
 }
 
-impl Depth {
-    /// Records how long an entry took from its proposal to its execution.
-    pub(crate) fn note(&mut self, took: Duration) {
+impl Rounds {
+    /// Records how long a round took.
+    pub fn note(&mut self, took: Duration) {
         if self.entries == WINDOW {
             (self.shortest, self.entries) = ([self.shortest[1], None], 0);
         }
@@ -33,8 +36,19 @@ impl Depth {
         self.shortest[1] = Some(self.shortest[1].map_or(took, |shortest| shortest.min(took)));
     }
 
-    pub(crate) fn get(&self) -> usize {
-        let shortest = self.shortest.iter().flatten().min().copied().unwrap_or_default();
+    fn shortest(&self) -> Duration {
+        self.shortest.iter().flatten().min().copied().unwrap_or_default()
+    }
+
+    /// Whether a round that took so long has mostly waited for processors. Fewer and larger rounds then shorten all of them.
+    #[must_use]
+    pub fn is_congested(&self, took: Duration) -> bool {
+        took > self.shortest().max(SPACING) * CONGESTED
+    }
+
+    /// The number of entries in flight.
+    pub(crate) fn depth(&self) -> usize {
+        let shortest = self.shortest();
         let fitting = shortest.as_micros() / SPACING.as_micros();
         let most = BATCHES_IN_FLIGHT_MAX.get() as u128;
         BATCHES_IN_FLIGHT_MAX.note_if(fitting > most);
@@ -48,14 +62,14 @@ mod tests {
 
     #[test]
     fn entries_overlap_only_if_no_recent_round_was_short() {
-        let (mut depth, slow) = (Depth::default(), Duration::from_millis(10));
-        assert_eq!(depth.get(), 1);
-        depth.note(slow);
-        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX.get());
-        depth.note(Duration::from_micros(400));
-        (0..WINDOW).for_each(|_| depth.note(slow));
-        assert_eq!(depth.get(), 1);
-        (0..WINDOW).for_each(|_| depth.note(slow));
-        assert_eq!(depth.get(), BATCHES_IN_FLIGHT_MAX.get());
+        let (mut rounds, slow) = (Rounds::default(), Duration::from_millis(10));
+        assert_eq!(rounds.depth(), 1);
+        rounds.note(slow);
+        assert_eq!(rounds.depth(), BATCHES_IN_FLIGHT_MAX.get());
+        rounds.note(Duration::from_micros(400));
+        (0..WINDOW).for_each(|_| rounds.note(slow));
+        assert_eq!(rounds.depth(), 1);
+        (0..WINDOW).for_each(|_| rounds.note(slow));
+        assert_eq!(rounds.depth(), BATCHES_IN_FLIGHT_MAX.get());
     }
 }

@@ -53,6 +53,7 @@ mod watch;
 pub use admission::Admission;
 pub use clocks::{ClockVerdict, Clocks};
 pub use confirm::Confirmer;
+pub use depth::Rounds;
 pub use disk_space::{DiskLevel, DiskSpace, Need};
 pub use group::{Group, GroupError, WeakGroup};
 pub use groups::Groups;

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::Raft;
 use super::admission::Admission;
 use super::clocks::Clocks;
-use super::depth::Depth;
+use super::depth::Rounds;
 use super::entry::Payload;
 use super::group::{Group, GroupError};
 use super::hibernation::Hibernation;
@@ -98,7 +98,7 @@ pub(crate) struct Proposer {
     hibernation: Arc<Hibernation>,
     admission: Arc<dyn Admission>,
     linger: Arc<Linger>,
-    depth: Depth,
+    rounds: Rounds,
     figures: Figures,
     sequencer: Sequencer<Proposal>,
 }
@@ -156,7 +156,7 @@ impl Proposer {
             hibernation,
             admission: Arc::clone(&options.admission),
             linger: Arc::clone(&options.linger),
-            depth: Depth::default(),
+            rounds: Rounds::default(),
             figures: options.figures.clone(),
             sequencer: Sequencer::default(),
         }
@@ -172,7 +172,7 @@ impl Proposer {
             let depth = if self.sequencer.depends_on_state() {
                 1
             } else {
-                self.depth.get()
+                self.rounds.depth()
             };
             // Without a quorum, the entries in flight don't end. Requests that queued behind them would run after the outage, even if their
             // clients have given up by then. So they go on to openraft, which refuses them.
@@ -182,7 +182,7 @@ impl Proposer {
                 Some(Ended { nonce, took, result }) = under_way.next(), if !under_way.is_empty() => {
                     if result.is_ok() {
                         self.figures.committed(took);
-                        self.depth.note(took);
+                        self.rounds.note(took);
                     }
                     self.ended(nonce, result);
                     if under_way.is_empty() && depth == 1 {

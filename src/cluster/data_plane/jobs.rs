@@ -17,7 +17,7 @@ use crate::rpc::sent::Sent;
 use quorate_base::NodeId;
 use quorate_base::measures::Count;
 use quorate_machine::Condition;
-use quorate_raft::{Linger, Stage};
+use quorate_raft::{Linger, Rounds, Stage};
 use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 
 /// A batch keeps its keys and its room for at least this long, and for this many times as long as the last one took. After that it goes on
@@ -25,7 +25,7 @@ use quorate_txn::{BatchId, Job, Needs, Next, Scheduler};
 const PLACE_MIN: Duration = Duration::from_millis(100);
 const PLACE_FACTOR: u32 = 4;
 const PLACE_MAX: Duration = Duration::from_secs(1);
-/// A batch [lingers](Scheduler::lingers) for at most as long as it took, and at most this.
+/// A batch [lingers](Scheduler::lingers) or [gathers](Scheduler::gathers) for at most as long as it took, and at most this.
 const LINGER_MAX: Duration = Duration::from_millis(10);
 
 /// A job, with what this node needs to run it.
@@ -76,6 +76,8 @@ pub(crate) struct Jobs {
     orders: AtomicU64,
     /// How long the last batch took, without those that were stuck.
     last: Mutex<Duration>,
+    /// Those of two-phase commit.
+    rounds: Mutex<Rounds>,
     pub sent_home: SentHome,
 }
 
@@ -111,9 +113,18 @@ impl Place {
         let usual = (*jobs.last.lock() * PLACE_FACTOR).clamp(PLACE_MIN, PLACE_MAX);
         let mut batch = std::pin::pin!(batch);
         let in_time = timeout(usual + more, &mut batch).await;
-        if in_time.is_ok() && jobs.scheduler.lock().lingers(self.batch) {
+        let took = began.elapsed();
+        let is_congested = || {
+            let mut rounds = jobs.rounds.lock();
+            rounds.note(took);
+            rounds.is_congested(took)
+        };
+        let waits = |scheduler: &mut Scheduler<_>| {
+            scheduler.gathers(self.batch, is_congested) || scheduler.lingers(self.batch)
+        };
+        if in_time.is_ok() && waits(&mut jobs.scheduler.lock()) {
             jobs.has_news.notify_one();
-            quorate_host::spawn(sleep(began.elapsed().min(LINGER_MAX)).map(|()| drop(self)));
+            quorate_host::spawn(sleep(took.min(LINGER_MAX)).map(|()| drop(self)));
         } else {
             drop(self);
         }

@@ -6,8 +6,9 @@
 //! ```
 //!
 //! Jobs on other keys aren't delayed, nor is a single client. If the jobs don't come back in time, more and more batches don't linger.
+//! In a congested cluster, a cross-shard batch on any keys keeps its room in the lane likewise.
 
-use super::{BatchId, Lane, Needs, Scheduler};
+use super::{BatchId, Lane, Needs, Scheduler, Shards};
 use quorate_base::{Mutant, mutant};
 
 /// With more jobs, two halves are faster: the clients of one work while the other is committed.
@@ -26,6 +27,41 @@ impl<T> Scheduler<T> {
         });
         self.leave_lane(lane);
         true
+    }
+
+    /// Notes that a batch has ended, and whether it has mostly waited for processors. Returns whether it keeps its room in its lane until
+    /// its clients are back. In that case, put off [`Scheduler::release`] for a while, and call [`Scheduler::start`].
+    ///
+    /// Two-phase commit has fixed costs at each shard. With many gateways these are most of the shards' work, so a congested cluster does
+    /// more with half as many batches.
+    pub fn gathers(&mut self, batch: BatchId, is_congested: impl FnOnce() -> bool) -> bool {
+        let is_planned =
+            |lane: &Lane| lane.shards == Shards::Several && !lane.is_computed && !lane.is_blocking;
+        let Some(taken) = self
+            .running
+            .get_mut(&batch)
+            .filter(|taken| taken.lane.as_ref().is_some_and(is_planned))
+        else {
+            return false;
+        };
+        self.is_congested = is_congested() && taken.jobs + self.waiting.len() > 2;
+        if self.is_congested {
+            taken.gathered = taken.jobs - taken.jobs / 4;
+            for key in std::mem::take(&mut taken.keys) {
+                self.owners.remove(&key);
+            }
+            self.has_news = true;
+        }
+        self.is_congested
+    }
+
+    /// Counts a new job. Returns the batch for which it is the last one to be gathered.
+    pub(super) fn completes_lane(&mut self, lane: &Lane) -> Option<BatchId> {
+        let mut running = self.running.iter_mut().take_while(|_| self.is_congested);
+        let (&batch, taken) =
+            running.find(|(_, taken)| taken.gathered > 0 && taken.lane.as_ref() == Some(lane))?;
+        taken.gathered -= 1;
+        (taken.gathered == 0).then_some(batch)
     }
 
     /// Whether a few jobs compete for the keys of the batch, and could all be in the next one.
@@ -94,6 +130,29 @@ mod tests {
         assert_eq!(started(&mut scheduler), [[2]]);
         assert!(scheduler.enter(3, needs(7), 3));
         assert_eq!(started(&mut scheduler), [[1, 3]]);
+    }
+
+    #[test]
+    fn the_halves_of_a_congested_lane_become_one_batch() {
+        let planned = |key| {
+            let mut needs = needs(key);
+            needs.lane.is_computed = false;
+            needs
+        };
+        let mut scheduler = Scheduler::new(1);
+        let halves = [0..4, 4..8].map(|jobs| {
+            for job in jobs {
+                scheduler.enter(job, planned(job), job);
+            }
+            scheduler.start()[0].0
+        });
+        assert!(!scheduler.gathers(halves[0], || false));
+        for (half, mut jobs) in halves.into_iter().zip([8..11, 11..14]) {
+            assert!(scheduler.gathers(half, || true));
+            assert!(started(&mut scheduler).is_empty());
+            assert!(jobs.any(|job| scheduler.enter(job, planned(job % 8), job)));
+        }
+        assert_eq!(started(&mut scheduler), [(8..14).collect::<Vec<_>>()]);
     }
 
     #[test]

@@ -102,12 +102,13 @@ impl Lane {
 
     /// Most batches that run at the same time. With fewer, batches are larger, and a job waits longer for the next one. A batch
     /// is one task, so the number also limits how many threads a lane can use.
-    fn width(&self, threads: usize) -> usize {
+    fn width(&self, threads: usize, is_congested: bool) -> usize {
         match (&self.shards, self.is_computed) {
             (Shards::Late(_) | Shards::All, _) => 1,
             // Such batches can share a log entry.
             (Shards::One(_), true) => 8,
             (Shards::One(_), false) => 2,
+            (Shards::Several, false) if is_congested => (threads / 2).max(1),
             (Shards::Several, _) => (threads / 2).max(2),
         }
     }
@@ -139,6 +140,8 @@ struct Taken {
     shares_keys: bool,
     /// For how many further jobs it [lingers](Scheduler::lingers).
     awaited: usize,
+    /// For how many further jobs of its lane it [keeps its room](Scheduler::gathers).
+    gathered: usize,
 }
 
 /// A batch that still takes jobs.
@@ -180,6 +183,8 @@ pub struct Scheduler<T> {
     has_news: bool,
     /// For [`Scheduler::lingers`].
     backoff: Backoff,
+    /// See [`Scheduler::gathers`].
+    is_congested: bool,
     threads: usize,
 }
 
@@ -201,6 +206,7 @@ impl<T> Scheduler<T> {
             batches: 0,
             has_news: false,
             backoff: Backoff::default(),
+            is_congested: false,
             threads,
         }
     }
@@ -211,8 +217,10 @@ impl<T> Scheduler<T> {
         let owner = needs.keys.iter().find_map(|&key| self.owner(key));
         let may_start = owner.is_none() && self.has_room(&needs);
         self.has_news |= may_start;
+        let gathered = self.completes_lane(&needs.lane);
         self.waiting.insert(order, (needs, job));
-        may_start || owner.is_some_and(|batch| self.completes(batch) && self.release(batch))
+        gathered.is_some_and(|batch| self.release(batch)) | may_start
+            || owner.is_some_and(|batch| self.completes(batch) && self.release(batch))
     }
 
     /// Frees the keys of a batch and its room in its lane, because it has ended or takes too long. Returns whether to call
@@ -327,7 +335,9 @@ impl<T> Scheduler<T> {
     }
 
     fn has_room(&self, needs: &Needs) -> bool {
-        needs.is_alone || self.lanes.get(&needs.lane).copied().unwrap_or(0) < needs.lane.width(self.threads)
+        needs.is_alone
+            || self.lanes.get(&needs.lane).copied().unwrap_or(0)
+                < needs.lane.width(self.threads, self.is_congested)
     }
 }
 
