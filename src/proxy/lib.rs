@@ -14,6 +14,7 @@
 mod application;
 mod buffer;
 mod connection;
+mod crowds;
 mod listener;
 mod metrics;
 mod node_lane;

@@ -12,6 +12,9 @@ use quorate_machine::key_table::key_hash;
 /// The first requests are within so many bytes.
 const LOOKED_AT_BYTES: usize = 64 << 10;
 
+/// See [`Hint::is_light`].
+const LIGHT_BYTES: usize = 1 << 10;
+
 /// Hashes of the keys that requests may write. Two keys with the same hash, or the same name in two databases, only cost a wait.
 pub(crate) type Keys = BTreeSet<u64>;
 /// Stands for all keys.
@@ -84,6 +87,10 @@ pub(crate) fn written_keys(parts: &[&[u8]]) -> Keys {
 pub(crate) struct Hint {
     pub slot: u16,
     pub may_write: bool,
+    /// Whether it is one small command, which a follower passes on to the leader at little cost.
+    pub is_light: bool,
+    /// In a transaction, the slot of the second command.
+    pub second: Option<u16>,
 }
 
 /// Removes the next argument, of whichever request. Unlike a [`RequestReader`], this copies nothing and needs only the start of a request.
@@ -104,13 +111,34 @@ fn next_word<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     }
 }
 
+/// What follows the first request, if that is whole.
+fn after_request(mut bytes: &[u8]) -> Option<&[u8]> {
+    let digits = bytes.strip_prefix(b"*")?.split(|&byte| byte == b'\r').next()?;
+    for _ in 0..std::str::from_utf8(digits).ok()?.parse::<u32>().ok()? {
+        next_word(&mut bytes)?;
+    }
+    Some(bytes)
+}
+
 impl Hint {
     /// `None`: the step belongs at the connection's home, or its first key is hard to find.
-    pub(crate) fn of(mut bytes: &[u8]) -> Option<Hint> {
+    pub(crate) fn of(step: &[u8]) -> Option<Hint> {
+        if !next_word(&mut { step })?.eq_ignore_ascii_case(b"multi") {
+            return Hint::of_request(step);
+        }
+        let queued = after_request(step)?;
+        Some(Hint {
+            may_write: true,
+            is_light: false,
+            second: after_request(queued).and_then(Hint::of_request).map(|it| it.slot),
+            ..Hint::of_request(queued)?
+        })
+    }
+
+    fn of_request(mut bytes: &[u8]) -> Option<Hint> {
+        let is_small = bytes.len() <= LIGHT_BYTES && after_request(bytes).is_some_and(<[u8]>::is_empty);
         let mut words = std::iter::from_fn(|| next_word(&mut bytes));
-        let first = words.next()?;
-        let is_queued = first.eq_ignore_ascii_case(b"multi");
-        let spec = commands::find(if is_queued { words.next()? } else { first })?;
+        let spec = commands::find(words.next()?)?;
         let keys = spec
             .keys
             .specs()
@@ -125,7 +153,9 @@ impl Hint {
         }
         Some(Hint {
             slot: slot_of_name(key),
-            may_write: is_queued || spec.may_write(),
+            may_write: spec.may_write(),
+            is_light: is_small && spec.group != "scripting",
+            second: None,
         })
     }
 }
@@ -211,21 +241,34 @@ mod tests {
                     &line.split(' ').map(str::as_bytes).collect::<Vec<_>>(),
                 );
             }
-            let expected = may_write.map(|may_write| Hint {
-                slot: slot_of_name(b"k"),
-                may_write,
-            });
+            let expected = may_write.map(|may_write| (slot_of_name(b"k"), may_write));
             let end = bytes
                 .windows(3)
                 .position(|part| part == b"k\r\n")
                 .expect("it has the key")
                 + 3;
             assert_eq!(
-                [Hint::of(&bytes), Hint::of(&bytes[..end])],
+                [&bytes, &bytes[..end]].map(|bytes| Hint::of(bytes).map(|it| (it.slot, it.may_write))),
                 [expected; 2],
                 "{text}"
             );
             assert!((0..end).all(|end| Hint::of(&bytes[..end]).is_none()), "{text}");
         }
+    }
+
+    #[test]
+    fn a_hint_tells_the_second_key_of_a_transaction_and_whether_a_step_is_light() {
+        let of = |lines: &[&[&[u8]]]| {
+            let mut bytes = crate::buffer::Buffer::default();
+            for words in lines {
+                crate::session::message(&mut bytes, words);
+            }
+            Hint::of(&bytes).map(|hint| (hint.second, hint.is_light))
+        };
+        let both = of(&[&[b"MULTI"], &[b"SET", b"a", b"1"], &[b"INCR", b"b"], &[b"EXEC"]]);
+        assert_eq!(both, Some((Some(slot_of_name(b"b")), false)));
+        assert_eq!(of(&[&[b"INCR", b"a"]]), Some((None, true)));
+        assert_eq!(of(&[&[b"SET", b"a", &[0; LIGHT_BYTES]]]), Some((None, false)));
+        assert_eq!(of(&[&[b"EVALSHA", b"abc", b"1", b"a"]]), Some((None, false)));
     }
 }

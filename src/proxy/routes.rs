@@ -1,13 +1,18 @@
 //! Which node is best for a step, by the last `ROUTES` frame. All of this is a hint: any node can run any step. Does no I/O.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
+use tokio::time::Instant;
+
+use crate::crowds::{Crowd, OpenWrite};
 use crate::requests::Hint;
 
 pub(crate) struct Member {
     pub address: String,
     /// Whether it is in the proxy's zone.
     pub is_near: bool,
+    crowd: Arc<Crowd>,
 }
 
 struct Range {
@@ -16,6 +21,9 @@ struct Range {
     leader: u64,
     /// The nodes that answer reads by themselves; only the near ones, if there are any.
     readers: Vec<u64>,
+    /// The leader and those of them that lead nothing, which share a crowd of writes. Empty if the leader isn't among the readers: one
+    /// follower might get most writes then, and so draw the leadership to itself.
+    helpers: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -42,18 +50,52 @@ impl Routes {
                 _ => {}
             }
         }
+        let leaders: BTreeSet<u64> = routes.ranges.iter().map(|range| range.leader).collect();
+        for range in &mut routes.ranges {
+            let helps = |node: &&u64| **node == range.leader || !leaders.contains(node);
+            let has_leader = range.readers.contains(&range.leader);
+            range
+                .helpers
+                .extend(range.readers.iter().filter(helps).filter(|_| has_leader));
+        }
         routes
     }
 
-    /// The best node for a step of a connection with this home. `pick` is a number that stays the same for the connection.
-    pub(crate) fn best(&self, hint: Hint, home: u64, pick: usize) -> u64 {
-        let at = self.ranges.partition_point(|range| range.last < hint.slot);
-        match self.ranges.get(at).filter(|range| range.first <= hint.slot) {
-            Some(range) if hint.may_write => range.leader,
-            Some(range) if self.is_uneven || !range.readers.contains(&home) => {
-                range.readers[pick % range.readers.len()]
-            }
-            _ => home,
+    fn range_of(&self, slot: u16) -> Option<&Range> {
+        let at = self.ranges.partition_point(|range| range.last < slot);
+        self.ranges.get(at).filter(|range| range.first <= slot)
+    }
+
+    /// The best node for a step of a connection with this home. `pick` is a number that stays the same for the connection. With what counts
+    /// the step towards a crowd.
+    pub(crate) fn best(
+        &self,
+        hint: Hint,
+        (home, pick): (u64, usize),
+        now: Instant,
+    ) -> (u64, Option<OpenWrite>) {
+        let Some(range) = self.range_of(hint.slot) else {
+            return (home, None);
+        };
+        let one_of = |nodes: &[u64]| {
+            let stays = !self.is_uneven && nodes.contains(&home);
+            if stays { home } else { nodes[pick % nodes.len()] }
+        };
+        if !hint.may_write {
+            return (one_of(&range.readers), None);
+        }
+        // Two-phase commit costs the same at any node, so the leaders are spared the rest.
+        let second = hint.second.and_then(|slot| self.range_of(slot));
+        if second.is_some_and(|second| second.leader != range.leader) {
+            return (home, None);
+        }
+        let leader = self
+            .members
+            .get(&range.leader)
+            .filter(|_| hint.is_light && range.helpers.len() > 1);
+        match leader.map(|leader| leader.crowd.join(now)) {
+            Some((open, true)) => (one_of(&range.helpers), Some(open)),
+            other => (range.leader, other.map(|(open, _)| open)),
         }
     }
 }
@@ -62,7 +104,15 @@ fn member(line: &str, zone: Option<&str>) -> Option<(u64, Member)> {
     let mut words = line.splitn(3, ' ');
     let (id, address) = (words.next()?.parse().ok()?, words.next()?.into());
     let is_near = zone.is_some() && words.next() == zone;
-    Some((id, Member { address, is_near }))
+    let crowd = Arc::default();
+    Some((
+        id,
+        Member {
+            address,
+            is_near,
+            crowd,
+        },
+    ))
 }
 
 fn range(line: &str, members: &BTreeMap<u64, Member>) -> Option<Range> {
@@ -82,6 +132,7 @@ fn range(line: &str, members: &BTreeMap<u64, Member>) -> Option<Range> {
         last,
         leader,
         readers,
+        helpers: Vec::new(),
     })
 }
 
@@ -91,10 +142,62 @@ mod tests {
 
     const LINES: &[u8] = b"node 1 a:1 east 1\nnode 2 b:1 west\nnode 3 - west\nnode 4 d:1 \nlater 1\nslots 0 9 2 1 3\nslots 10 19 4\nslots 20 29\n";
 
+    fn hint(slot: u16, may_write: bool) -> Hint {
+        Hint {
+            slot,
+            may_write,
+            is_light: true,
+            second: None,
+        }
+    }
+
+    #[test]
+    fn a_crowd_of_small_writes_is_shared_with_followers_that_lead_nothing() {
+        let crowded = |lines: &[u8], hint: Hint| {
+            let (routes, now) = (Routes::read(b"", lines, None), Instant::now());
+            let open: Vec<_> = (0..100).map(|pick| routes.best(hint, (4, pick), now)).collect();
+            assert_eq!(open[0].0, 2);
+            [open[97].0, open[99].0, routes.best(hint, (3, 0), now).0]
+        };
+        assert_eq!(crowded(LINES, hint(0, true)), [2, 1, 3]);
+        assert_eq!(
+            crowded(
+                LINES,
+                Hint {
+                    is_light: false,
+                    ..hint(0, true)
+                }
+            ),
+            [2; 3]
+        );
+        assert_eq!(
+            crowded(&[LINES, b"slots 30 39 1\n"].concat(), hint(0, true)),
+            [3, 3, 3]
+        );
+    }
+
+    #[test]
+    fn a_transaction_with_several_leaders_stays_at_home() {
+        let routes = Routes::read(b"", LINES, None);
+        let best = |second| {
+            routes
+                .best(
+                    Hint {
+                        second,
+                        ..hint(0, true)
+                    },
+                    (3, 0),
+                    Instant::now(),
+                )
+                .0
+        };
+        assert_eq!([None, Some(9), Some(10)].map(best), [2, 2, 3]);
+    }
+
     #[test]
     fn writes_go_to_the_leader_and_reads_to_a_near_replica() {
         let best = |routes: &Routes, slot, may_write, home| {
-            [0, 1].map(|pick| routes.best(Hint { slot, may_write }, home, pick))
+            [0, 1].map(|pick| routes.best(hint(slot, may_write), (home, pick), Instant::now()).0)
         };
         let mut anywhere = Routes::read(b"", LINES, None);
         assert_eq!(best(&anywhere, 9, true, 1), [2, 2]);

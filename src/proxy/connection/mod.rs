@@ -232,7 +232,7 @@ impl Connection {
                     if let Err(why) = self.session.end_step(&frame, &outlook) {
                         return Ok(Err(why));
                     }
-                    self.failing = None;
+                    (self.failing, self.visits.write) = (None, None);
                     if frame.makes_progress() {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
                     }

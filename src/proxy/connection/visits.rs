@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::{Connection, Way};
+use crate::crowds::OpenWrite;
 use crate::node_lane::{NodeLane, SILENCE};
 use crate::requests::Hint;
 use crate::session::PIECE_BYTES;
@@ -50,6 +51,8 @@ pub(super) struct Visits {
     #[expect(clippy::vec_box, reason = "lanes change places with the current one")]
     pub parked: Vec<Box<NodeLane>>,
     opening: Option<BoxFuture<'static, Option<Box<NodeLane>>>>,
+    /// Until the step ends.
+    pub write: Option<OpenWrite>,
     steps_at_home: u32,
     has_visited: bool,
     began: Instant,
@@ -60,6 +63,7 @@ impl Visits {
         Visits {
             parked: Vec::new(),
             opening: None,
+            write: None,
             steps_at_home: STEPS_AT_HOME,
             has_visited: false,
             began,
@@ -110,10 +114,11 @@ impl Connection {
             .and_then(|home| {
                 // The reads behind a write stay with it: a follower would first have to learn of the commit.
                 let here = current.node.filter(|_| !sent.is_empty()).unwrap_or(home);
-                let best = self
-                    .shared
-                    .nodes
-                    .best(Hint::of(first)?, here, self.session.pick());
+                let best;
+                (best, self.visits.write) =
+                    self.shared
+                        .nodes
+                        .best(Hint::of(first)?, (here, self.session.pick()), now);
                 Some(best).filter(|best| *best != home)
             });
         let is_wanted = best.is_some() && self.visits.steps_at_home == 0;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use parking_lot::{Mutex, RwLock};
 use tokio::time::{Instant, timeout};
 
+use crate::crowds::OpenWrite;
 use crate::node_lane::{NodeLane, SILENCE};
 use crate::place::{Dialler, Place, SUSPECT, Seat};
 use crate::requests::Hint;
@@ -223,8 +224,13 @@ impl Nodes {
     }
 
     /// As [`Routes::best`].
-    pub(crate) fn best(&self, hint: Hint, home: u64, pick: usize) -> u64 {
-        self.routes.read().0.best(hint, home, pick)
+    pub(crate) fn best(
+        &self,
+        hint: Hint,
+        connection: (u64, usize),
+        now: Instant,
+    ) -> (u64, Option<OpenWrite>) {
+        self.routes.read().0.best(hint, connection, now)
     }
 
     /// A usable address of a node. One at which it has answered counts, too, since a port for TLS is not announced.
