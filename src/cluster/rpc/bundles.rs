@@ -11,17 +11,19 @@
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::select;
+use futures::future::{join, select};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::caller::UNWATCHED;
 use super::incoming::respond;
 use super::lazy_timeout::if_quick;
 use super::leader_calls::{TRY, decoded, encode_request};
 use super::messages::{Bundled, BundledReply, Failure, PeerReply, PeerRequest};
+use super::readers::is_plain;
 use super::router::Router;
 use super::seats::Seats;
 use super::steps;
@@ -29,6 +31,12 @@ use quorate_base::limits::LARGE_BYTES;
 use quorate_base::{GroupId, NodeId, RequestId};
 use quorate_machine::Seen;
 use quorate_raft::{AnswerParts, Answers, Applied, Group, GroupError, Responder, SlowSteps};
+
+/// After this time, reads that a follower hasn't answered go to the leader.
+const FOLLOWER_ANSWERS: Duration = Duration::from_millis(250);
+
+/// Requests for another node, with their positions.
+type Away = (Vec<usize>, Vec<Bundled>);
 
 /// Where the local replica's replies go: to the [`Seats`] of this node's clients, or to an [`Outbox`] for another node.
 trait Destination: Send + Sync + 'static {
@@ -162,9 +170,15 @@ impl Router {
         let nodes: Vec<NodeId> = requests.iter().map(node_for).collect();
         let sent_at = Instant::now();
         seats.note_sent(sent_at, nodes.iter().copied());
-        let (mut here, mut away) = (Vec::new(), (Vec::new(), Vec::new()));
+        let may_follow = |request: &Bundled| matches!(request, Bundled::Read(read) if is_plain(read));
+        let has_reads = replica.is_none() && requests.iter().any(may_follow);
+        let reader = has_reads.then(|| self.readers().take(group, sent_at));
+        let reader = reader.flatten().filter(|reader| *reader != leader);
+        let (mut here, mut away, mut followed) = (Vec::new(), Away::default(), Away::default());
         for (at, request) in requests.into_iter().enumerate() {
-            if nodes[at] != me {
+            if reader.is_some() && may_follow(&request) {
+                followed.extend([(at, request)]);
+            } else if nodes[at] != me {
                 away.extend([(at, request)]);
             } else if replica.is_some() {
                 here.reserve_exact(nodes.len() - at);
@@ -177,7 +191,8 @@ impl Router {
             self.hand_over(&replica, me, here, Arc::clone(&seats));
         }
         let forwarding = pin!(async {
-            self.forward(leader, group, away, &seats).await;
+            let following = self.ask_follower(reader.unwrap_or(leader), group, followed, &seats);
+            join(self.forward(leader, group, away, &seats), following).await;
             // Requests at the local replica may still be waiting, so only `emptied` ends the `select`.
             std::future::pending::<()>().await;
         });
@@ -191,13 +206,7 @@ impl Router {
     }
 
     /// Sends requests to another node, and passes its answers to the seats at these positions.
-    async fn forward(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        (positions, requests): (Vec<usize>, Vec<Bundled>),
-        seats: &Seats,
-    ) {
+    async fn forward(&self, node: NodeId, group: GroupId, (positions, requests): Away, seats: &Seats) {
         let Some(mut parts) = self.call_with(node, group, requests) else {
             // Nothing was sent. Each request is retried by itself, and gets its own error if the cause persists.
             return positions.into_iter().for_each(|at| seats.send_back(at));
@@ -232,6 +241,42 @@ impl Router {
         // The message may have arrived, so the requests that still have no answer are in doubt. The others ignore this.
         for at in positions {
             seats.answer(at, Err((Failure::Unknown(why.clone()), true)));
+        }
+    }
+
+    /// Sends reads to a follower. Those that it doesn't answer soon go to the leader by themselves, which is safe since they have no effect.
+    async fn ask_follower(&self, node: NodeId, group: GroupId, (positions, reads): Away, seats: &Seats) {
+        if positions.is_empty() {
+            return;
+        }
+        let (mut open, mut answered) = (positions.len(), 0);
+        let asking = async {
+            let mut parts = self.call_with(node, group, reads)?;
+            while open > 0 {
+                let PeerReply::Bundled(replies) = decoded(parts.next().await.ok()?).await.ok()? else {
+                    return None;
+                };
+                open = open.checked_sub(replies.len())?;
+                let seen = replies
+                    .iter()
+                    .filter(|(_, reply)| matches!(reply, BundledReply::Seen(_)));
+                answered += seen.count();
+                for (at, reply) in replies {
+                    match (*positions.get(at as usize)?, reply) {
+                        (at, reply @ BundledReply::Seen(_)) => seats.take(at, reply),
+                        (at, _) => seats.send_back(at),
+                    }
+                }
+            }
+            Some(())
+        };
+        let has_ended = timeout(FOLLOWER_ANSWERS, asking).await == Ok(Some(()));
+        self.readers()
+            .note(group, positions.len(), has_ended.then_some(answered));
+        if !has_ended {
+            for at in positions {
+                seats.send_back(at);
+            }
         }
     }
 

@@ -21,6 +21,7 @@ mod newer_map;
 pub(crate) mod numbering;
 pub(crate) mod payloads;
 mod reach;
+pub(crate) mod readers;
 pub(crate) mod remote;
 pub(crate) mod router;
 pub(crate) mod search;

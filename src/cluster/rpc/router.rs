@@ -11,6 +11,7 @@ use super::absences::Absences;
 use super::known_map::KnownMap;
 use super::messages::{PeerReply, PeerRequest};
 use super::nearest::nearest;
+use super::readers::Readers;
 use super::search::Search;
 use super::stalls::Stalls;
 use super::writers::Writers;
@@ -45,6 +46,7 @@ pub(super) struct Inner {
     /// The node that has answered last, by the group's number.
     hints: Stripes<BTreeMap<GroupId, NodeId>>,
     pub(super) writers: Writers,
+    readers: Readers,
     absences: Absences,
     pub(super) bypasses_replicas: AtomicBool,
     stalls: Stalls,
@@ -76,6 +78,7 @@ impl Router {
                 map,
                 hints,
                 writers: Writers::default(),
+                readers: Readers::default(),
                 absences: Absences::default(),
                 bypasses_replicas: AtomicBool::new(false),
                 stalls: Stalls::new(),
@@ -102,6 +105,10 @@ impl Router {
     #[must_use]
     pub fn writers(&self) -> &Writers {
         &self.inner.writers
+    }
+
+    pub(crate) fn readers(&self) -> &Readers {
+        &self.inner.readers
     }
 
     pub(crate) fn absence_table(&self) -> &Absences {
@@ -139,14 +146,13 @@ impl Router {
         local.or_else(|| self.inner.hints.of(group.number()).get(&group).copied())
     }
 
-    /// Which coordinator should run a transaction over `shards` for the node `sender`. See [`nearest`].
+    /// Which of the first `count` coordinators should run a transaction over `shards` for the node `sender`. See [`nearest`].
     pub(crate) fn nearest_coordinator(
         &self,
         shards: impl Iterator<Item = u16>,
-        sender: NodeId,
-        pick: usize,
+        (sender, pick): (NodeId, usize),
+        count: u16,
     ) -> u16 {
-        let count = self.inner.map.get().coordinators();
         let coordinators: SmallVec<_, 8> = (0..count).map(|n| self.leader(GroupId::Coordinator(n))).collect();
         let shards: SmallVec<_, 8> = shards.map(|n| self.leader(GroupId::Shard(n))).collect();
         u16::try_from(nearest(&coordinators, &shards, sender, pick)).unwrap_or(0)

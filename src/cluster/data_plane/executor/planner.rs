@@ -125,26 +125,42 @@ impl Planner {
         sender: NodeId,
         hash: u64,
     ) -> GroupId {
+        self.nearest_of(self.router.map().get().coordinators(), shards, sender, hash)
+    }
+
+    fn nearest_of(
+        &self,
+        count: u16,
+        shards: impl Iterator<Item = u16>,
+        sender: NodeId,
+        hash: u64,
+    ) -> GroupId {
         let pick = hash as usize
             % self
                 .config
                 .threads_of(self.router.me())
                 .div_ceil(THREADS_PER_COORDINATOR);
-        GroupId::Coordinator(self.router.nearest_coordinator(shards, sender, pick))
+        GroupId::Coordinator(self.router.nearest_coordinator(shards, (sender, pick), count))
     }
 
-    /// The coordinator of a transaction over all shards, on which all nodes agree, if it serves and its node leads a third of them. With
-    /// leaders that are spread further, no single coordinator suits most transactions.
+    /// The coordinator to which the next numbers of a proxy's session should lead, so that its transactions share commits with others.
+    ///
+    /// If a node leads a third of the shards, transactions go there and all sessions agree. Otherwise they run at their sessions' homes,
+    /// which each choose one. A guest then keeps the `current` one. `None`: any will do.
     #[must_use]
-    pub fn common_coordinator(&self, hash: u64) -> Option<GroupId> {
-        let shards = 0..self.ring().shards();
-        let coordinator = self.coordinator_near(shards.clone(), 0, hash);
-        let node = self.router.leader(coordinator);
+    pub fn coordinator_for_session(&self, hash: u64, current: Option<GroupId>) -> Option<GroupId> {
+        let (shards, count) = (0..self.ring().shards(), self.config.cluster.coordinators);
+        let common = self.nearest_of(count, shards.clone(), 0, hash);
+        let node = self.router.leader(common);
         let led = shards
             .clone()
             .filter(|&shard| self.router.leader(GroupId::Shard(shard)) == node);
-        let suits = shards.len() > 1 && 3 * led.count() >= shards.len();
-        (suits && self.has_majority(coordinator, &self.router.linked())).then_some(coordinator)
+        let coordinator = if 3 * led.count() >= shards.len() {
+            common
+        } else {
+            current.unwrap_or_else(|| self.nearest_of(count, shards.clone(), self.router.me(), hash))
+        };
+        (shards.len() > 1 && self.has_majority(coordinator, &self.router.linked())).then_some(coordinator)
     }
 
     /// Whether slots have ever moved, by this ring.

@@ -8,12 +8,15 @@ use super::cut::is;
 use super::{FIRST_NUMBER, StepOutcome, Steps};
 use crate::access::doors::Refused;
 use crate::session::requests::Session;
+use quorate_base::limits::COORDINATORS_MAX;
 use quorate_base::{Error, GroupId, Mutant, Reply, RequestId, mutant};
 
 /// The coordinator that a session prefers is chosen again after this time, since leaders move.
 const PREFERRED_FOR: Duration = Duration::from_millis(250);
-/// At most so many numbers are passed over. Those of 32 steps in a row share an entry in the state (`receipts.rs`).
-const SKIPPED: u64 = 8;
+/// At most so many numbers are passed over, which is enough to reach any coordinator. The loans of 32 numbers in a row share an entry in
+/// the state (`receipts.rs`), so a session with loans passes over fewer.
+const SKIPPED: u64 = 2 * COORDINATORS_MAX as u64;
+const SKIPPED_WITH_LOANS: u64 = 8;
 
 /// The coordinator to which the numbers of a session should lead, and until when.
 #[derive(Default)]
@@ -75,7 +78,7 @@ impl Session {
     }
 
     /// The number of the step after this one. A step's number decides its coordinator, and transactions share a commit only if they have
-    /// the same one. So a proxy, which knows `SKIP`, is given numbers that lead to the coordinator that plain connections use.
+    /// the same one. So a proxy, which knows `SKIP`, is given numbers that lead to one coordinator.
     pub(super) fn next_number(&self, steps: &mut Steps) -> u64 {
         let next = steps.id.seq.wrapping_add(1);
         if !self.client.is_lane() {
@@ -85,15 +88,20 @@ impl Session {
         let session = self.state.login.session_owner().session(steps.id.session);
         let now = Instant::now();
         if until.is_none_or(|until| until <= now) {
-            (*preferred, *until) = (
-                planner.common_coordinator(session as u64),
-                Some(now + PREFERRED_FOR),
-            );
+            let current = planner.coordinator_of(RequestId { session, ..steps.id });
+            *preferred =
+                planner.coordinator_for_session(session as u64, self.client.is_guest().then_some(current));
+            *until = Some(now + PREFERRED_FOR);
         }
         let suits = |&seq: &u64| {
             preferred.is_none_or(|group| planner.coordinator_of(RequestId { session, seq }) == group)
         };
-        (next..next.saturating_add(SKIPPED)).find(suits).unwrap_or(next)
+        let most = if steps.state.loans.is_empty() {
+            SKIPPED
+        } else {
+            SKIPPED_WITH_LOANS
+        };
+        (next..next.saturating_add(most)).find(suits).unwrap_or(next)
     }
 
     /// Answers all requests of a step with an error. That ends the transaction whose `EXEC` or `COMMIT` is among them.

@@ -11,6 +11,7 @@
 pub(crate) mod steering;
 #[cfg(test)]
 mod tests;
+mod together;
 mod workload;
 
 use std::fmt;
@@ -188,6 +189,7 @@ impl Situation<'_> {
         let why = match motive {
             Motive::Placement => format!("node {leader} has its turn in an even spread of the leaders"),
             Motive::Writes => format!("most writes have lately come through node {leader}"),
+            Motive::Together => format!("node {leader} has room to lead all shards that are being written"),
             Motive::Undecided => format!("node {leader} is still watching where the writes come from"),
             Motive::TargetBusy(node) => format!("node {node} would lead, but is busy"),
             Motive::Busy => format!("node {} is busy, and leads more than its share", self.me.node),

@@ -12,13 +12,14 @@ use crate::control_plane::monitors::members;
 use crate::control_plane::placement::replica_mover::Progress;
 use crate::findings::Usable;
 use crate::health::distance::to_quorum;
+use crate::rpc::readers::{self, Candidate};
 use crate::rpc::router::Router;
 use crate::rpc::writers::Writes;
 use crate::settings::{Setting, Settings};
 use quorate_base::{GroupId, Mutant, NodeId, mutant};
 use quorate_config::Leading;
 use quorate_machine::map::ClusterMap;
-use quorate_raft::{Group, Groups};
+use quorate_raft::{Group, Groups, LeaseScope};
 
 /// While this node is drained or its clock is wrong, its replicas stand for election only in groups that have had no leader for this
 /// long.
@@ -100,6 +101,7 @@ impl Steering {
         };
         if checks {
             course.checked = now;
+            self.choose_readers(&view);
             self.check(&groups, &view, &mut course.workload).await;
         }
         if resigns {
@@ -155,6 +157,33 @@ impl Steering {
             }
         };
         voters.iter().map(replica).collect()
+    }
+
+    /// Chooses which replica answers this node's reads of each shard that it lacks: one that is fit to lead, and near.
+    fn choose_readers(&self, view: &View<'_>) {
+        let (me, nodes) = (self.router.me(), &view.map.nodes);
+        let zone = |node: NodeId| nodes.get(&node).and_then(|member| member.zone.as_ref());
+        let has_leases = self.settings.lease_scope() == LeaseScope::Voters;
+        for (&group, voters) in view.map.groups.range(GroupId::Shard(0)..) {
+            let is_fit =
+                |&node: &NodeId| view.unfit.get(&node) == Some(&None) && !self.router.is_absent(node, group);
+            let fit = voters
+                .iter()
+                .copied()
+                .filter(|node| has_leases && !voters.contains(&me) && is_fit(node));
+            let fit = fit.map(|node| Candidate {
+                node,
+                is_in_zone: zone(me).is_some() && zone(me) == zone(node),
+                round_trip: self.leader_watch.health().between(me, node),
+            });
+            let turn = nodes
+                .range(..me)
+                .filter(|(node, _)| !voters.contains(node))
+                .count();
+            self.router
+                .readers()
+                .choose(group, readers::best(fit.collect(), turn));
+        }
     }
 
     /// Asks the policy about a group, and carries its choice out.
@@ -230,6 +259,12 @@ impl Steering {
             .collect();
         workload.begin_check(me, loads, led().count() > placed.count(), shards.count());
         if follows_writes {
+            let shards = groups
+                .iter()
+                .filter(|group| matches!(group.id(), GroupId::Shard(_)));
+            workload
+                .written
+                .check(shards.map(|group| (group.id(), group.applied(), group.leader().0)));
             workload.note_sent(me, &sent, CHECK_EVERY, now);
         } else {
             writes.clear();

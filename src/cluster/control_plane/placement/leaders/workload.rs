@@ -3,8 +3,8 @@
 //!
 //! A gateway that leads a group doesn't forward its clients' writes, which saves a third of the processor time
 //! of a `SET` (measured). The node has no more work than before, because leading costs as much as forwarding.
-//! If the writes come from all nodes, leaders are spread over the nodes. CockroachDB calls this "follow the
-//! workload".
+//! CockroachDB calls this "follow the workload". Writes that come from all nodes, or follow their leader, let leaders gather
+//! (`together.rs`). Those of idle groups are spread over the nodes.
 //!
 //! Only writes count, because followers answer reads. They often come in bursts, so a pause changes nothing for a minute, and a burst
 //! moves a leader only if its node has also sent most of the recent writes.
@@ -19,12 +19,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::together::{Restraint, Written};
 use crate::control_plane::monitors::loads::{BUSY, Load};
 use crate::rpc::writers::Writes;
 use quorate_base::{GroupId, NodeId};
 
 const WRITES_MIN: u64 = 16;
-/// Workloadhip moves towards the writes after so many checks with enough of them have found the same node, and away from a
+/// Leadership moves towards the writes after so many checks with enough of them have found the same node, and away from a
 /// busy node after so many in a row have found it busy.
 const LOOKS: u32 = 2;
 /// If other nodes have written much recently, it takes so many checks without a pause.
@@ -63,6 +64,7 @@ pub(crate) struct Workload {
     /// When this node's clients last wrote much to each group, whoever led it. A leader may arrive only after their burst.
     own_writes: BTreeMap<GroupId, Instant>,
     recent: BTreeMap<GroupId, Recent>,
+    pub(super) written: Written,
 }
 
 /// The writes to a group by gateway, with exponential decay. Those of other nodes are only seen while this one leads.
@@ -104,6 +106,7 @@ pub(crate) struct Candidates<'a> {
 pub(crate) enum Motive {
     Placement,
     Writes,
+    Together,
     /// It leads, and needs more checks.
     Undecided,
     /// It leads, and this better one is busy.
@@ -124,6 +127,7 @@ struct Tenure {
     unbroken: u32,
     /// The number of checks in a row that have found the leader far from a quorum.
     far: u32,
+    restraint: Restraint,
 }
 
 impl Workload {
@@ -134,6 +138,7 @@ impl Workload {
             self.tenures.remove(&group);
             return;
         }
+        let restraint = Restraint::new(self.own_writes.contains_key(&group));
         self.tenures.entry(group).or_insert(Tenure {
             since: now,
             looked: now,
@@ -141,6 +146,7 @@ impl Workload {
             sought: None,
             unbroken: 0,
             far: 0,
+            restraint,
         });
     }
 
@@ -213,7 +219,7 @@ impl Workload {
         }
         let writes_min = writes_a_second_min(self.shards) * seconds;
         let (wanted, mut motive) = match tenure.look(me, candidates, writes, recent, writes_min) {
-            Some(wanted) => wanted,
+            Some(wanted) => self.gather(group, me, candidates, writes).unwrap_or(wanted),
             None if self.own_writes.contains_key(&group) && recent.has_share(me, 0.25) => {
                 (me, Motive::Writes)
             }
@@ -237,6 +243,28 @@ impl Workload {
         self.may_hand_back = false;
         self.handed_back.insert(group, now);
         (preferred, Motive::Busy)
+    }
+
+    /// The host of `together.rs`, if it should lead a group that is being written, and no other node draws that.
+    fn gather(
+        &mut self,
+        group: GroupId,
+        me: NodeId,
+        candidates: Candidates<'_>,
+        writes: &Writes,
+    ) -> Option<(NodeId, Motive)> {
+        let is_any_busy = candidates
+            .eligible
+            .iter()
+            .chain([&me])
+            .any(|&node| self.is_busy(node));
+        let (tenure, all) = (self.tenures.get_mut(&group)?, writes.values().sum::<u64>());
+        let are_own = writes.get(&me).is_some_and(|own| own * 2 >= all);
+        tenure.restraint.note_others(candidates.eligible.len());
+        let may_go = tenure.restraint.lets_go(all, are_own, is_any_busy);
+        let host = self.written.host().filter(|_| tenure.sought.is_none())?;
+        let has_room = candidates.eligible.contains(&host) && self.written.has_room(host, me, &self.loads);
+        (host == me && !are_own || may_go && has_room).then_some((host, Motive::Together))
     }
 
     fn is_busy(&self, node: NodeId) -> bool {
@@ -263,7 +291,9 @@ impl Tenure {
         let Candidates { preferred, eligible } = candidates;
         let all: u64 = writes.values().sum();
         if all < WRITES_MIN || (all as f64) < writes_min {
-            self.sought.take_if(|_| self.looked >= self.written + PAUSE_MAX);
+            if self.looked >= self.written + PAUSE_MAX {
+                (self.sought, self.restraint) = (None, Restraint::default());
+            }
             self.unbroken = 0;
             return None;
         }
