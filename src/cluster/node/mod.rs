@@ -102,6 +102,12 @@ impl Node {
         &self.inner.config
     }
 
+    /// The zone that this node announces.
+    #[must_use]
+    pub fn zone(&self) -> Option<&str> {
+        self.config().node(self.id()).ok()?.announced_zone()
+    }
+
     /// Number of threads that serve clients and groups.
     #[must_use]
     pub fn threads(&self) -> usize {

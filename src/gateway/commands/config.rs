@@ -45,6 +45,10 @@ const TABLE: &[(&str, Value)] = &[
         Value::Computed(|_| ACL_LOG_ENTRIES_MAX.get().to_string()),
     ),
     ("appendonly", Value::Fixed("no")),
+    (
+        "availability-zone",
+        Value::Computed(|node| node.zone().unwrap_or_default().into()),
+    ),
     ("bind", Value::Computed(|node| address(node).0)),
     (
         "client-output-buffer-limit",

@@ -130,6 +130,7 @@ impl ClientState {
     pub(crate) fn hello(
         &mut self,
         args: &[Bytes],
+        zone: Option<&str>,
         log_in: impl Fn(&[u8], &Bytes) -> Result<Login, Reply>,
     ) -> Reply {
         let mut protocol = self.protocol;
@@ -166,7 +167,7 @@ impl ClientState {
             "standalone"
         };
         let pair = |key: &'static str, value: Reply| (Reply::bulk(key), value);
-        Reply::Map(vec![
+        let mut fields = vec![
             pair("server", Reply::bulk("redis")),
             pair("version", Reply::bulk(REDIS_VERSION)),
             pair("proto", Reply::Int(version)),
@@ -174,7 +175,9 @@ impl ClientState {
             pair("mode", Reply::bulk(mode)),
             pair("role", Reply::bulk("master")),
             pair("modules", crate::commands::unsupported::modules()),
-        ])
+        ];
+        fields.extend(zone.map(|zone| pair("availability_zone", Reply::bulk(zone.to_owned()))));
+        Reply::Map(fields)
     }
 }
 

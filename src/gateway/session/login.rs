@@ -85,7 +85,7 @@ impl Session {
             }
             Reply::ok()
         } else {
-            self.state.hello(args, check)
+            self.state.hello(args, self.node.zone(), check)
         };
         self.show_state();
         reply

@@ -19,6 +19,11 @@ pub(crate) struct Shown {
     pub topology: Topology,
 }
 
+/// The field by which clients of Valkey find the nodes near them.
+fn zone_of(node: &ShownNode) -> Option<(&'static str, Reply)> {
+    node.zone.as_ref().map(|zone| ("availability-zone", word(zone)))
+}
+
 impl Shown {
     /// A node's id: 40 hexadecimal digits, which stay the same after a restart.
     fn id(&self, node: NodeId) -> String {
@@ -54,7 +59,7 @@ impl Shown {
                 word(&node.host),
                 Reply::Int(node.port.into()),
                 Reply::bulk(self.id(node.id)),
-                Reply::Map(Vec::new()),
+                record(zone_of(node)),
             ])
         };
         let of_master = |master: &ShownNode| {
@@ -106,6 +111,7 @@ impl Shown {
             ("replication-offset", Reply::Int(0)),
             ("health", Reply::bulk(health)),
         ]);
+        fields.extend(zone_of(node));
         record(fields)
     }
 
@@ -246,6 +252,7 @@ mod tests {
             host: host.into(),
             port: 7401,
             peer_port: 7101,
+            zone: None,
             master,
             is_usable,
         };

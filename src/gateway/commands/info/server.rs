@@ -39,6 +39,10 @@ pub(crate) fn server(source: &Source<'_>) -> Vec<Line> {
         line("executable", program.display()),
         line("config_file", ""),
         line("io_threads_active", 0),
+        line(
+            "availability_zone",
+            node.zone().unwrap_or_default().replace(['\r', '\n'], " "),
+        ),
     ]
 }
 
