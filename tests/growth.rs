@@ -1,13 +1,15 @@
 //! Plays the planners while nodes are added to a nearly full cluster, of which only the map exists.
 
+mod drawn;
+
 use std::collections::BTreeMap;
 
 use quorate_base::slot::SLOTS;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::{ClusterMap, MapChange, Member};
-use quorate_ring::planner::{Seen, next_changes, voters_after};
+use quorate_ring::planner::{Seen, all_changes, voters_after};
+use quorate_ring::room::Room;
 use quorate_ring::sharding::fair_number;
-use quorate_ring::slots::next_slots;
 use quorate_ring::{Ring, VIRTUAL_NODES_DEFAULT, place};
 
 const SLOT_BYTES: u64 = 1 << 20;
@@ -74,17 +76,17 @@ impl World {
 
     fn settle(&mut self) {
         loop {
-            let room = |(node, held)| (node, self.limit.saturating_sub(held) as u64 * SLOT_BYTES);
-            self.seen.room = self.held().into_iter().map(room).collect();
+            // The limit is that for moves, which keep a sixteenth of `maxmemory` free.
+            let maxmemory = self.limit as u64 * SLOT_BYTES * 16 / 15 + 1;
+            let room = |(node, held)| (node, Room::new(held as u64 * SLOT_BYTES, maxmemory, None, None));
+            self.seen.rooms.nodes = self.held().into_iter().map(room).collect();
+            let slots = self.slots_by_shard().into_values();
+            self.seen.rooms.shards = (0..).zip(slots.map(|slots| slots as u64 * SLOT_BYTES)).collect();
             let sizes = self.slots_by_shard().into_iter();
             self.seen
                 .sizes
                 .learn(sizes.map(|(shard, slots)| (shard, slots as u64 * SLOT_BYTES)));
-            let changes = [
-                next_changes(&self.map, &self.seen),
-                next_slots(&self.map, &self.seen),
-            ]
-            .concat();
+            let changes = all_changes(&self.map, &self.seen);
             if changes.is_empty() {
                 return;
             }
@@ -135,6 +137,10 @@ fn while_a_node_is_added_none_holds_more_than_the_fullest_did_before() {
                 (world.limit, world.fullest) = (before, 0);
                 world.grow();
                 let peak = world.fullest;
+                assert_eq!(
+                    world.map.slots.spreading, None,
+                    "node {nodes}, after {founders} founders with {shards} shards"
+                );
                 assert!(
                     peak <= before,
                     "{peak} slots, {before} before: node {nodes}, after {founders} founders with {shards} shards"
@@ -148,7 +154,6 @@ fn while_a_node_is_added_none_holds_more_than_the_fullest_did_before() {
 fn a_move_carries_only_as_many_slots_as_fit_into_memory() {
     for (room, expected) in [(None, 512), (Some(4096), 512), (Some(40), 40), (Some(0), 1)] {
         let mut world = World::new(3, 64);
-        world.seen.slot_bytes = (0..64).map(|shard| (shard, SLOT_BYTES)).collect();
         world.seen.copy_bytes_max = room.map(|slots| slots * SLOT_BYTES);
         let owners = (0..SLOTS).zip(world.map.slots.owners.clone());
         let slots: Vec<u16> = owners

@@ -39,7 +39,7 @@ fn storing(mib: u64) -> Demand {
 /// A peak at noon, a short job at night, and quiet weekends.
 fn office(minute: u64, peak: u64) -> Demand {
     writing(match (minute % WEEK / DAY, minute % DAY) {
-        (_, 100..102) => 90_000,
+        (_, 100..102) => peak,
         (5.., _) => peak / 100,
         (_, time) => peak * (400 - time.abs_diff(720).min(396)) / 400,
     })
@@ -74,7 +74,7 @@ impl Model {
                 threads,
                 percent: 0,
                 memory: None,
-                room: None,
+                unused: None,
             },
             slots: 100,
             planner: Planner::default(),
@@ -113,6 +113,7 @@ impl Model {
         View {
             policy: self.policy,
             replication: 3,
+            useful_nodes: self.nodes as usize,
             nodes,
             shards,
         }
@@ -157,6 +158,12 @@ fn simulated_weeks_split_at_the_first_peaks_and_merge_only_when_they_end() {
             "{all:?}"
         );
     }
+}
+
+#[test]
+fn simulated_nightly_jobs_split_once() {
+    let nightly = |minute: u64| writing(if minute % DAY < 2 { 90_000 } else { 100 });
+    assert_eq!(Model::new(1).run(5 * WEEK, nightly), [1, 3]);
 }
 
 #[test]
@@ -235,52 +242,34 @@ fn only_watched_time_counts() {
 }
 
 #[test]
-fn small_machines_split_earlier_unless_they_are_full_or_the_number_is_fixed() {
-    for (is_auto, room, changes) in [(true, None, 1), (true, Some(0), 0), (false, None, 0)] {
+fn small_machines_split_earlier_unless_the_number_is_fixed() {
+    for (is_auto, changes) in [(true, 1), (false, 0)] {
         let mut model = Model::new(1);
         model.policy.is_auto = is_auto;
         model.capacity.memory = Some(2 << 30);
-        model.capacity.room = room;
         assert_eq!(model.run(DAY, |_| storing(600)).len(), 1 + changes);
     }
 }
 
-/// The room of a node whose `mib` are so many percent of its `maxmemory`.
-fn room(mib: u64, percent: u64, evicts: bool) -> Option<u64> {
-    Capacity::room_within(mib << 20, (mib << 20) * 100 / percent, evicts)
-}
-
 #[test]
-fn a_split_needs_room_for_a_second_copy_of_a_large_hash_tag() {
-    for (slots, percent, evicts, splits) in [
-        (100, 82, false, true),
-        (4, 82, false, false),
-        (4, 60, false, true),
-        (100, 100, true, true),
-        (4, 85, true, false),
-    ] {
-        let mut model = Model {
-            slots,
-            ..Model::new(1)
-        };
-        model.capacity.room = room(2100, percent, evicts);
-        assert_eq!(
-            model.run(DAY, |_| storing(2100)).len() > 1,
-            splits,
-            "{slots} slots, {percent} % full"
-        );
-    }
-}
-
-#[test]
-fn a_merge_needs_room_for_the_larger_shares_of_some_nodes() {
-    for (percent, expected) in [(85, &[7][..]), (40, &[7, 4])] {
-        let mut model = Model {
-            nodes: 7,
-            numbers: vec![7],
-            ..Model::new(1)
-        };
-        model.capacity.room = room(300, percent, false);
-        assert_eq!(model.run(9 * DAY, |_| storing(700)), expected);
-    }
+fn a_busy_cluster_gets_a_shard_for_each_node_within_half_a_minute_and_keeps_them() {
+    let mut model = Model {
+        nodes: 12,
+        numbers: vec![4],
+        ..Model::new(1)
+    };
+    let mut look = |second: u64| {
+        let view = model.view(writing(140_000));
+        let due = model.planner.look(second * 1000, &view);
+        let slots = (0..100)
+            .map(|slot| (slot, Load { bytes: 1, writes: 1 }))
+            .collect();
+        view.remedy(*due.first()?, slots)
+            .ok()
+            .map(|action| (second, action.change))
+    };
+    let found = (0..60).step_by(5).find_map(&mut look);
+    assert_eq!(found, Some((20, MapChange::Shards(12))));
+    model.numbers.push(12);
+    assert_eq!(model.run(2 * WEEK, |_| writing(140_000)), [4, 12]);
 }

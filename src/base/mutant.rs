@@ -405,6 +405,12 @@ with_faults_of_transactions! {
     FarNodesHoldLeases "far-nodes-hold-leases" "P21" Nodes;
     /// A group keeps its replicas although most of them are on sick nodes.
     SickNodesKeepReplicas "sick-nodes-keep-replicas" "P21" Nodes;
+    /// Replicas and slots move to nodes that have no room for them.
+    MovesIgnoreRoom "moves-ignore-room" "P31" Nodes;
+    /// The planner forgets the data that is on its way to a node.
+    ArrivalsUncounted "arrivals-uncounted" "P31" Growth;
+    /// A node without a zone counts as outside of every zone.
+    UnplacedNodesSurvive "unplaced-nodes-survive" "P30" Growth;
     /// A node may be stopped although its groups then need one that isn't fit.
     UnfitNodesCount "unfit-nodes-count" "P30" Nodes;
     /// A node may be stopped although it relays a link that a quorum needs.

@@ -7,6 +7,9 @@
 //! Whoever runs it logs the changes in their order, and asks again when the map has changed or nodes have come or gone. Changes are for the
 //! map that they were made from: if another change was logged meanwhile, ask again instead.
 //!
+//! **No move fills a node** (`room.rs`). A group whose replica fits nowhere stays short of one: two replicas that serve are better than three
+//! of which one refuses writes for all.
+//!
 //! **A plan ends**, as long as no node comes, goes, fills up or falls sick, and no shard's size changes much ([`Sizes::learn`]), because each move
 //! lowers the first of these numbers that it alters:
 //!
@@ -24,19 +27,26 @@
 mod balance;
 mod creating;
 mod data;
+mod outlook;
+mod rehearsal;
 mod repairs;
 mod sketch;
 #[cfg(test)]
 mod tests;
 mod waiting;
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use data::Sizes;
+pub use outlook::{Outlook, outlook};
+pub use rehearsal::{Rehearsal, rehearse};
 use sketch::{At, Sketch, Standing, exchange, is_shard};
 pub use waiting::{HeldUp, Waiting, waits};
 
-use quorate_base::{Millis, Mutant, NodeId, mutant};
+use crate::room::Rooms;
+use crate::slots::next_slots;
+use quorate_base::{GroupId, Millis, Mutant, NodeId, mutant};
 use quorate_machine::map::{ClusterMap, MapChange, Move, MoveReason};
 
 /// Moves towards one node at a time. A replica arrives as a snapshot, and is written to the disk that the node's other replicas sync their
@@ -64,14 +74,11 @@ pub struct Seen {
     pub sick: BTreeMap<NodeId, Millis>,
     /// A node that is away for so long is lost: other nodes get its replicas. `None`: never.
     pub replace_after_ms: Option<u64>,
-    /// Nodes whose disk or memory is too full for more replicas.
+    /// Nodes whose disks refuse writes. They get no replicas, not even of coordinators.
     pub full: BTreeSet<NodeId>,
     /// If some are missing, only the numbers of replicas are evened out, and not the nodes' data.
     pub sizes: Sizes,
-    /// The bytes that nodes can take before they refuse writes or evict keys. Those without a known limit are missing.
-    pub room: BTreeMap<NodeId, u64>,
-    /// The mean size of a slot, by shard.
-    pub slot_bytes: BTreeMap<u16, u64>,
+    pub rooms: Rooms,
     /// The memory that one move of slots may take for its copy of their keys. `None`: no limit.
     pub copy_bytes_max: Option<u64>,
 }
@@ -81,7 +88,8 @@ impl Seen {
         self.away.get(&node).map(|since| self.now.saturating_sub(*since))
     }
 
-    fn is_lost(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn is_lost(&self, node: NodeId) -> bool {
         let away = self.away_ms(node);
         away.is_some_and(|away| self.replace_after_ms.is_some_and(|after| away >= after))
     }
@@ -92,7 +100,7 @@ impl Seen {
     }
 
     /// Whether a move waits for its new node in vain.
-    fn is_in_vain(&self, map: &ClusterMap, step: &Move) -> bool {
+    fn is_in_vain(&self, map: &ClusterMap, group: GroupId, step: &Move) -> bool {
         step.to.is_some_and(|to| {
             let stays = map.nodes.get(&to).is_some_and(|member| !member.leaves);
             let is_late = self.now.saturating_sub(step.since) >= TIMEOUT_MS;
@@ -100,6 +108,7 @@ impl Seen {
                 || self.is_lost(to)
                 || self.away_ms(to).is_some_and(|away| away >= TIMEOUT_MS)
                 || is_late && self.full.contains(&to)
+                || self.rooms.is_outgrown(map, group, to)
         })
     }
 }
@@ -108,6 +117,19 @@ impl Seen {
 #[must_use]
 pub fn next_changes(map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
     Plan::new(map, seen).changes
+}
+
+/// The next changes of both replicas and slots. The slots are planned as if the replicas had begun, so that no room is given away twice.
+#[must_use]
+pub fn all_changes(map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
+    let (mut changes, mut begun) = (next_changes(map, seen), Cow::Borrowed(map));
+    for change in &changes {
+        if let MapChange::Begin(group, step) = change {
+            begun.to_mut().moves.insert(*group, *step);
+        }
+    }
+    changes.extend(next_slots(&begun, seen));
+    changes
 }
 
 /// A group's voters after a move. The new one takes the place of the old one, so it is the preferred leader if that was. To be reported by
@@ -144,9 +166,12 @@ struct Plan {
 }
 
 impl Plan {
-    fn new(map: &ClusterMap, seen: &Seen) -> Plan {
-        let in_vain = map.moves.iter().filter(|(_, step)| seen.is_in_vain(map, step));
-        let mut plan = Plan {
+    fn empty(map: &ClusterMap, seen: &Seen) -> Plan {
+        let in_vain = map
+            .moves
+            .iter()
+            .filter(|(group, step)| seen.is_in_vain(map, **group, step));
+        Plan {
             sketch: Sketch::new(map, seen),
             now: seen.now,
             moving: !map.moves.is_empty(),
@@ -154,9 +179,13 @@ impl Plan {
             changes: in_vain.map(|(group, _)| MapChange::CallOff(*group)).collect(),
             queued: BTreeMap::new(),
             stuck: Vec::new(),
-        };
-        plan.create(map);
-        plan.repair();
+        }
+    }
+
+    fn new(map: &ClusterMap, seen: &Seen) -> Plan {
+        let mut plan = Plan::empty(map, seen);
+        plan.create(map, seen.rooms.total());
+        plan.repair(map);
         plan.balance_replicas();
         // The sizes of shards change while slots are spread over them.
         if map.slots.spreading.is_none() {
@@ -184,6 +213,7 @@ impl Plan {
             };
         if let Some(to) = step.to {
             nodes[to].replicas += 1;
+            nodes[to].room.used += group.bytes;
             nodes[to].shards += usize::from(is_shard(group.id));
         }
         if let Some(from) = step.from {

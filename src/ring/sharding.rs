@@ -9,22 +9,23 @@
 //! **The number doesn't oscillate.** A merge leaves shards with at most a third of the size and two fifths of the work at which they would
 //! split, and goes by the highest need in the whole quiet time.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use crate::relief::{Load, Measure, overloaded, relief};
-use crate::slots::AT_ONCE;
 use quorate_base::limits::SHARDS_MAX;
-use quorate_base::slot::SLOTS;
 use quorate_base::{Millis, Mutant, NodeId, mutant};
 use quorate_machine::map::MapChange;
 
-/// Looks within [`Policy::after_ms`].
-pub const LOOKS: u64 = 15;
-/// A need that lasts for fewer looks doesn't end the quiet time.
-const BURST_LOOKS: usize = 3;
+/// Looks within [`Policy::after_ms`]. By default, that is one in five seconds.
+pub const LOOKS: u64 = 180;
+/// The looks for which new nodes wait for their shards, so that those which are started together cause only one split.
+const NEW_NODES_LOOKS: u64 = 2;
+/// The looks for which a leader has to be a bottleneck. That leaves half of a minute for the slots to move. A need that lasts as long also
+/// ends the quiet time, or a nightly job would split the shards after each merge.
+const BUSY_LOOKS: u64 = 4;
 /// A node is saturated from this percentage on, and has capacity to spare up to that one.
 const SATURATED: u8 = 85;
 const SPARE: u8 = 60;
@@ -60,24 +61,11 @@ pub struct Capacity {
     pub percent: u8,
     /// The memory of its machine or container.
     pub memory: Option<u64>,
-    /// The bytes that it can take without refusing writes or evicting many keys. `None`: it has no limit.
-    pub room: Option<u64>,
+    /// Always `None`. Wire version 20 has this field.
+    pub unused: Option<u64>,
 }
 
 impl Capacity {
-    /// The [room](Capacity::room) of a node that uses so much of its `maxmemory`.
-    #[must_use]
-    pub fn room_within(used: u64, maxmemory: u64, evicts: bool) -> Option<u64> {
-        let free = maxmemory.saturating_sub(used);
-        // A cache is always full, and must still be able to split. Other nodes keep some memory for what clients write meanwhile.
-        let room = if evicts {
-            free.max(maxmemory / 8)
-        } else {
-            free.saturating_sub(maxmemory / 16)
-        };
-        (maxmemory > 0).then_some(room)
-    }
-
     fn work(&self) -> u64 {
         self.threads * u64::from(self.percent)
     }
@@ -96,6 +84,8 @@ pub struct View {
     pub policy: Policy,
     pub replication: usize,
     pub nodes: BTreeMap<NodeId, Capacity>,
+    /// See [`useful_nodes`](crate::zones::useful_nodes).
+    pub useful_nodes: usize,
     /// Those in use, by number.
     pub shards: Vec<Shard>,
 }
@@ -175,7 +165,7 @@ impl View {
     fn fair(&self, least: u64) -> u16 {
         fair_number(
             u16::try_from(least).unwrap_or(SHARDS_MAX),
-            self.nodes.len(),
+            self.useful_nodes,
             self.replication,
         )
     }
@@ -257,7 +247,8 @@ impl View {
         )
     }
 
-    /// What to do about a concern. `slots` has the loads of the slots of [`Concern::shard`].
+    /// What to do about a concern. `slots` has the loads of the slots of [`Concern::shard`]. The caller has to check that it
+    /// [fits](crate::planner::rehearse).
     ///
     /// # Errors
     /// Why nothing is done, for operators.
@@ -274,7 +265,7 @@ impl View {
             }
             Concern::Nodes => (
                 u64::from(count),
-                format!("{} nodes, {} replicas", self.nodes.len(), self.replication),
+                format!("{} nodes, {} replicas", self.useful_nodes, self.replication),
             ),
             Concern::Large(_) => (
                 self.number_by_size(&slots)?,
@@ -286,8 +277,11 @@ impl View {
                 if hottest * 5 >= all * 3 && !mutant::is(Mutant::HotKeySplits) {
                     return Err("most of its writes go to one key or hash tag");
                 }
+                // A shard for each node at once, since each further split would take as long again.
+                let more = u64::from(count + count.div_ceil(2));
+                let each = Some(self.nodes.len() as u64).filter(|nodes| *nodes > count.into());
                 (
-                    u64::from(count + count.div_ceil(2)).min(self.most()),
+                    each.unwrap_or(more).min(self.most()),
                     format!("{} writes a second", all / 60),
                 )
             }
@@ -297,42 +291,10 @@ impl View {
             ),
         };
         let wanted = self.fair(least);
-        // Full nodes may be why others were added.
-        if concern != Concern::Nodes && !self.has_room_for(wanted.into(), &slots) {
-            return Err("a node has too little free memory for the slots that it would get");
-        }
         let verb = if wanted < count { "merge" } else { "split" };
         Ok(Action {
             change: MapChange::Shards(wanted),
             text: format!("{verb} from {count} to {wanted}: {concern} ({figures})"),
-        })
-    }
-
-    /// Whether each node has room for its share of `wanted` shards, and for a second copy of the slots that are moving.
-    fn has_room_for(&self, wanted: usize, slots: &[(u16, Load)]) -> bool {
-        let (count, nodes) = (self.shards.len(), self.nodes.len().max(1));
-        let sizes = || self.shards.iter().map(|shard| shard.load.bytes);
-        let all: u64 = sizes().sum();
-        let each = all / wanted as u64;
-        // A large hash tag moves at once. Where the slots are unknown, it shows as a difference between shards.
-        let skew = sizes().max().unwrap_or(0) - sizes().min().unwrap_or(0);
-        let tag = slots.iter().map(|(_, load)| load.bytes).fold(skew, u64::max);
-        let moves = count.abs_diff(wanted).min(count).min(nodes);
-        let one_move = each.min(all * AT_ONCE as u64 / u64::from(SLOTS));
-        self.nodes.iter().all(|(id, node)| {
-            let is_here = |shard: &&Shard| shard.replicas.contains(id);
-            let now: u64 = self
-                .shards
-                .iter()
-                .filter(is_here)
-                .map(|shard| shard.load.bytes)
-                .sum();
-            // Replicas are spread anew only after a merge has filled the shards that stay.
-            let staying = self.shards.iter().take(wanted).filter(is_here).count();
-            let most = staying.max((wanted * self.replication).div_ceil(nodes));
-            let growth = (most as u64 * each).saturating_sub(now);
-            node.room
-                .is_none_or(|room| growth + moves.min(most) as u64 * one_move + tag < room)
         })
     }
 
@@ -359,12 +321,14 @@ impl View {
 #[derive(Debug, Default)]
 pub struct Planner {
     since: BTreeMap<Concern, Millis>,
+    /// Concerns that were due, and have lasted since. Nothing could be done about them, as about a hot key.
+    lasting: BTreeSet<Concern>,
     /// The time of the last look, unless it was interrupted since.
     looked: Option<Millis>,
     /// The numbers of shards and nodes then.
     shape: (usize, usize),
-    /// The needs at the last looks.
-    needs: VecDeque<u16>,
+    /// The needs at the last looks, with their times. The newest comes first.
+    needs: VecDeque<(Millis, u16)>,
     /// For how long fewer shards would have been enough, and the highest need in that time.
     quiet: (Millis, u16),
 }
@@ -373,6 +337,7 @@ impl Planner {
     /// To be called instead of [`Planner::look`] when there is no view, and after an action. The quiet time only pauses.
     pub fn interrupt(&mut self) {
         self.since.clear();
+        self.lasting.clear();
         self.looked = None;
     }
 
@@ -386,15 +351,19 @@ impl Planner {
             };
         }
         let (before, mut due) = (std::mem::take(&mut self.since), Vec::new());
-        for concern in view.concerns() {
+        let concerns = view.concerns();
+        self.lasting.retain(|concern| concerns.contains(concern));
+        for concern in concerns {
             let since = before.get(&concern).copied().unwrap_or(now);
-            let wait = match concern {
-                // Only until nodes that are started together have all joined.
-                Concern::Nodes => view.policy.after_ms / LOOKS,
-                _ => view.policy.after_ms,
+            let looks = match concern {
+                Concern::Nodes => NEW_NODES_LOOKS,
+                // Each try walks over all keys of the shard.
+                Concern::Busy(_) if !self.lasting.contains(&concern) => BUSY_LOOKS,
+                _ => LOOKS,
             };
-            if now - since >= wait {
+            if now - since >= view.policy.after_ms * looks / LOOKS {
                 due.push(concern);
+                self.lasting.insert(concern);
             } else {
                 self.since.insert(concern, since);
             }
@@ -406,9 +375,10 @@ impl Planner {
 
     fn watch_quiet(&mut self, now: Millis, view: &View) -> Option<Concern> {
         let (passed, need) = (now - self.looked.replace(now).unwrap_or(now), view.need());
-        self.needs.truncate(BURST_LOOKS - 1);
-        self.needs.push_front(need);
-        let lasting = self.needs.iter().copied().min().unwrap_or(need);
+        self.needs
+            .retain(|(at, _)| now - at <= view.policy.after_ms * BUSY_LOOKS / LOOKS);
+        self.needs.push_front((now, need));
+        let lasting = self.needs.iter().map(|(_, need)| *need).min().unwrap_or(need);
         if lasting >= view.count() && mutant::is(Mutant::QuietTimesAddUp) {
             return None;
         }

@@ -8,6 +8,8 @@
 //! **As few slots move as possible.** A shard that isn't wanted gives all it has to those with the fewest. A new one gets its fair share
 //! from those with the most. All others keep what they have, unless it is far more than their share.
 //!
+//! **No move fills a node.** It carries only as many slots as fit on the nodes that get them (`room.rs`), and waits if not even one does.
+//!
 //! **A plan ends**, because each move takes slots from a shard that has too many to one that has too few, and the shares are the same after
 //! it. Moves under way count as done.
 
@@ -15,18 +17,19 @@ mod shares;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use self::shares::shares;
 use super::planner::Seen;
+use crate::room::{Limit, Room, Shortage, growing};
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, MapChange, SlotMove, Slots};
 
 /// Most slots of one move. More would take longer to copy, and clients wait longer for the last changes. Fewer would need more moves, and each
 /// takes some log entries.
-pub(crate) const AT_ONCE: usize = 512;
+const AT_ONCE: usize = 512;
 
 /// Slots that one shard has to give to another.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,10 +40,12 @@ pub struct Flow {
     pub slots: usize,
     /// Why they don't begin to move now. `None`: they do.
     pub waits_for: Option<Hurdle>,
+    /// Those that begin now.
+    next: SlotSet,
 }
 
 /// What has to happen before slots can move.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Hurdle {
     /// Other slots move first.
     Turn,
@@ -48,8 +53,9 @@ pub enum Hurdle {
     New(u16),
     /// A majority of the shard's replicas is away.
     NoMajority(u16),
-    /// A node with one of the shard's replicas has no space.
+    /// A node with one of the shard's replicas has a full disk.
     Full(u16, NodeId),
+    NoRoom(Shortage),
 }
 
 impl fmt::Display for Hurdle {
@@ -59,6 +65,7 @@ impl fmt::Display for Hurdle {
             Hurdle::New(shard) => write!(f, "the first leader of shard-{shard}"),
             Hurdle::NoMajority(shard) => write!(f, "a majority of the replicas of shard-{shard}"),
             Hurdle::Full(shard, node) => write!(f, "space on node {node} for shard-{shard}"),
+            Hurdle::NoRoom(shortage) => write!(f, "room: {shortage}"),
         }
     }
 }
@@ -71,16 +78,16 @@ pub fn next_slots(map: &ClusterMap, seen: &Seen) -> Vec<MapChange> {
     if flows.is_empty() && slots.moves.is_empty() && slots.spreading.is_some() {
         return vec![MapChange::SlotsSettled];
     }
-    let begin = |flow: &Flow| {
+    let begin = |flow: Flow| {
         let step = SlotMove {
             id: 0,
             to: flow.to,
-            slots: chosen(slots, flow, at_once(seen, flow.from)),
+            slots: flow.next,
             since: seen.now,
         };
         MapChange::BeginSlots(flow.from, step)
     };
-    let now = flows.iter().filter(|flow| flow.waits_for.is_none());
+    let now = flows.into_iter().filter(|flow| flow.waits_for.is_none());
     now.map(begin).collect()
 }
 
@@ -98,19 +105,20 @@ pub fn flows(map: &ClusterMap, seen: &Seen) -> Vec<Flow> {
                 .collect()
         }
     };
-    let mut busy = Busy::new(map);
+    let mut busy = Busy::new(map, seen);
     let flow = |(from, to, count)| {
         // What a shard has to give may still be on its way there.
-        let waits_for = if slots.owners.contains(&from) {
-            busy.hurdle(map, seen, from, to)
+        let begun = if slots.owners.contains(&from) {
+            busy.begin(map, seen, (from, to, count))
         } else {
-            Some(Hurdle::Turn)
+            Err(Hurdle::Turn)
         };
         Flow {
             from,
             to,
             slots: count,
-            waits_for,
+            waits_for: begun.clone().err(),
+            next: begun.unwrap_or_default(),
         }
     };
     wanted.into_iter().map(flow).collect()
@@ -161,21 +169,13 @@ fn loads(slots: &Slots) -> Vec<usize> {
     loads
 }
 
-/// How many slots a shard gives in one move. Their keys take memory twice meanwhile, so it is fewer when that is short.
-fn at_once(seen: &Seen, from: u16) -> usize {
-    let sizes = seen.copy_bytes_max.zip(seen.slot_bytes.get(&from));
-    let fit = sizes.and_then(|(room, each)| room.checked_div(*each));
-    fit.map_or(AT_ONCE, |fit| fit.clamp(1, AT_ONCE as u64) as usize)
-}
-
-/// The slots that move first.
-fn chosen(slots: &Slots, flow: &Flow, at_once: usize) -> SlotSet {
-    let most = flow.slots.min(at_once);
-    if let Some(ordered) = slots.orders.get(&(flow.from, flow.to)) {
-        return ordered.iter().take(most).collect();
+/// The slots of a flow in the order in which they move.
+fn in_order(slots: &Slots, from: u16, to: u16, count: usize) -> Vec<u16> {
+    if let Some(ordered) = slots.orders.get(&(from, to)) {
+        return ordered.iter().take(count).collect();
     }
-    let owned = (0..).zip(&slots.owners).filter(|(_, owner)| **owner == flow.from);
-    owned.map(|(slot, _)| slot).take(most).collect()
+    let owned = (0..).zip(&slots.owners).filter(|(_, owner)| **owner == from);
+    owned.map(|(slot, _)| slot).take(count).collect()
 }
 
 /// The shards that take part in moves.
@@ -184,31 +184,87 @@ struct Busy {
     get: BTreeSet<u16>,
     /// Moves that may still begin. Each copies keys on two nodes, beside their work for clients.
     left: usize,
+    rooms: BTreeMap<NodeId, Room>,
 }
 
 impl Busy {
-    fn new(map: &ClusterMap) -> Busy {
+    fn new(map: &ClusterMap, seen: &Seen) -> Busy {
         let moves = &map.slots.moves;
         Busy {
             give: moves.keys().copied().collect(),
             get: moves.values().map(|step| step.to).collect(),
             left: map.nodes.len().saturating_sub(moves.len()),
+            rooms: seen.rooms.after_arrivals(map),
         }
     }
 
-    /// Why a move can't begin. If it can, the two shards are busy from now on.
-    fn hurdle(&mut self, map: &ClusterMap, seen: &Seen, from: u16, to: u16) -> Option<Hurdle> {
+    /// The slots with which a flow begins now. Its two shards are busy from then on.
+    fn begin(
+        &mut self,
+        map: &ClusterMap,
+        seen: &Seen,
+        (from, to, count): (u16, u16, usize),
+    ) -> Result<SlotSet, Hurdle> {
         let hurdle = [from, to].into_iter().find_map(|shard| absence(map, seen, shard));
         if let Some(hurdle) = hurdle.or_else(|| fullness(map, seen, to)) {
-            return Some(hurdle);
+            return Err(hurdle);
         }
         if self.left == 0 || self.give.contains(&from) || self.get.contains(&to) {
-            return Some(Hurdle::Turn);
+            return Err(Hurdle::Turn);
+        }
+        let (all, size) = (
+            in_order(&map.slots, from, to, count),
+            seen.rooms.slot_sizes(map, from),
+        );
+        let (mut chosen, mut bytes) = (Vec::new(), 0);
+        let (growing, tightest): (Vec<NodeId>, _) =
+            (growing(map, from, to).collect(), self.tightest(map, from, to));
+        for &slot in all.iter().take(AT_ONCE) {
+            // Their keys take memory twice meanwhile, so fewer move at once when that is short.
+            let is_much =
+                !chosen.is_empty() && seen.copy_bytes_max.is_some_and(|most| bytes + size(slot) > most);
+            if is_much || tightest.is_some_and(|(_, room)| !room.fits(bytes + size(slot))) {
+                break;
+            }
+            chosen.push(slot);
+            bytes += size(slot);
+        }
+        if let Some((node, room)) = tightest.filter(|_| chosen.is_empty()) {
+            let needed = all.into_iter().map(size).sum();
+            return Err(Hurdle::NoRoom(Shortage::on(map, node, &room, needed)));
+        }
+        for node in growing {
+            self.rooms.entry(node).and_modify(|room| room.used += bytes);
         }
         self.left -= 1;
         self.give.insert(from);
         self.get.insert(to);
-        None
+        Ok(chosen.into_iter().collect())
+    }
+
+    /// The node with the least room for slots that move between two shards. One that has both needs room only for the copy.
+    fn tightest(&self, map: &ClusterMap, from: u16, to: u16) -> Option<(NodeId, Room)> {
+        let growing: Vec<NodeId> = growing(map, from, to).collect();
+        let room_on = |node: NodeId| {
+            let room = *self.rooms.get(&node)?;
+            let for_copy = Room {
+                used: 0,
+                most: room.for_copies,
+                limit: Limit::Machine,
+                ..room
+            };
+            let is_known = room.limit != Limit::Unknown;
+            Some((
+                node,
+                if growing.contains(&node) {
+                    room
+                } else {
+                    is_known.then_some(for_copy)?
+                },
+            ))
+        };
+        let getters = map.replicas(GroupId::Shard(to)).into_iter();
+        getters.filter_map(room_on).min_by_key(|(_, room)| room.free())
     }
 }
 

@@ -122,8 +122,10 @@ impl Host {
             drift_ppm: Arc::default(),
             uptime: DriftingClock::default(),
             fragment_bytes: if seed.is_multiple_of(2)
-                && !matches!(profile.scenario, Scenario::Leasing(_) | Scenario::Sharding)
-            {
+                && !matches!(
+                    profile.scenario,
+                    Scenario::Leasing(_) | Scenario::Sharding | Scenario::Room(_)
+                ) {
                 200
             } else {
                 8000

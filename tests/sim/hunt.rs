@@ -72,6 +72,9 @@ hunts! {
         serves_without_member_key: 2, "a member is cut off";
         replaced_logins_forgotten: 0, "a revoked password is back";
     }
+    OF_ROOM {
+        moves_ignore_room: 1, "a move has filled a node";
+    }
     OF_REMOTE_VALUES {
         remote_writes_unseen: 0, "a number was given twice" | CYCLE;
         kept_copy_unchecked: 4, "a number was given twice" | "the feed has a wrong entry" | CYCLE;

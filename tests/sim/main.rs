@@ -69,6 +69,7 @@ mod receipts;
 mod recovery;
 mod redelivery;
 mod resuming;
+mod room;
 mod rounds;
 mod runs;
 mod series;

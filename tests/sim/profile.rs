@@ -156,6 +156,8 @@ pub enum Scenario {
     Spreading,
     /// The cluster chooses its number of shards (`sharding.rs`).
     Sharding,
+    /// Nodes in these zones die, leave and join while memory is short (`room.rs`).
+    Room(&'static str),
 }
 
 impl Scenario {
@@ -163,7 +165,7 @@ impl Scenario {
     fn zones(self) -> &'static str {
         match self {
             Scenario::Placement(trouble) => trouble.zones(),
-            Scenario::Sparing(zones, _) => zones,
+            Scenario::Sparing(zones, _) | Scenario::Room(zones) => zones,
             _ => "",
         }
     }
@@ -469,6 +471,7 @@ pub fn config(profile: &Profile) -> Config {
         profile.scenario,
         Scenario::UsersCutOff
             | Scenario::Proxied
+            | Scenario::Room(_)
             | Scenario::Swarm { .. }
             | Scenario::Placement(Trouble::TwoSickNodes)
     ) {
@@ -496,6 +499,7 @@ pub fn config(profile: &Profile) -> Config {
             | Scenario::Outages
             | Scenario::Neighbours { .. }
             | Scenario::Sharding
+            | Scenario::Room(_)
     ) {
         // These runs are long, and digests take time to simulate.
         config.timeouts.digest_ms = 3000;
@@ -531,7 +535,7 @@ pub fn config(profile: &Profile) -> Config {
     }
     let mut zones = profile.scenario.zones().chars();
     for node in &mut config.nodes {
-        node.zone = zones.next().map(String::from);
+        node.zone = zones.next().filter(|zone| *zone != '-').map(String::from);
         node.client = address(node.id, CLIENT_PORT);
         node.peer = address(node.id, PEER_PORT);
         node.admin = address(node.id, ADMIN_PORT);

@@ -151,6 +151,11 @@ series! {
         draw: Profile::draw_sharding,
         events: ["splits and merges"],
     }
+    OF_ROOM: no_move_makes_a_write_fail_or_evicts_a_key {
+        seeds: 5,
+        draw: Profile::draw_room,
+        events: ["repairs that fit", "repairs without room", "removals refused"],
+    }
     /// Runs in which releases change as well as members.
     OF_RELEASES: clusters_stay_consistent_while_they_are_upgraded {
         seeds: 3,

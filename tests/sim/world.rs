@@ -271,6 +271,7 @@ impl World<'_> {
             Scenario::Credentials => self.have_passwords_change(),
             Scenario::Recovered => self.have_lost_nodes_return(),
             Scenario::Spreading => self.have_shards_change(),
+            Scenario::Room(_) => self.have_room_run_short(),
             Scenario::Sharding => self.have_shards_follow_the_load(),
         }
         self.heal();

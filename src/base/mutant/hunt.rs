@@ -9,6 +9,8 @@ pub enum Hunt {
     Skips,
     /// `tests/sharding.rs`.
     Sharding,
+    /// `tests/growth.rs`.
+    Growth,
     /// `tests/txn_sim`: the deterministic layers, with logs that never fail.
     Logs,
     /// `tests/txn_sim`, in the runs with schedulers.

@@ -62,6 +62,7 @@ pub fn gather(answers: &Answers, addresses: &[String], ids: &[u64]) -> Facts {
             sick: sick(answers),
         },
         silent_addresses,
+        room: read(&best["verdict"]["room"]),
         quorums: read(&best["quorums"]),
         groups: count(answers, &lost),
         lost,

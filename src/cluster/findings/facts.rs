@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::health::{Report, SickStatus};
 use quorate_base::NodeId;
+use quorate_ring::planner::Outlook;
 
 #[derive(Debug, Clone, Default)]
 pub struct Facts {
@@ -23,6 +24,8 @@ pub struct Facts {
     pub unarchived: Vec<String>,
     /// If the cluster is a standby: how old its data may be, in seconds.
     pub standby_lag_s: Option<u64>,
+    /// `None`: the sizes of the shards aren't known yet.
+    pub room: Option<Arc<Outlook>>,
 }
 
 /// The part of the facts that tells which nodes are usable.

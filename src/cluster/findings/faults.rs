@@ -99,7 +99,8 @@ impl Fault {
             Fault::Replaying(_) => ("replaying", Danger, Unfit),
             Fault::Refilling => ("refilling", Danger, Unfit),
             Fault::CatchingUp(_) => ("catching_up", Danger, Behind),
-            Fault::WouldNotStart(_) => ("would_not_start", Danger, Fit),
+            // Its next crash is the loss of its replicas, and what it acknowledges may be on no disk.
+            Fault::WouldNotStart(_) => ("would_not_start", Danger, Unfit),
             Fault::Lagging(_) => ("lagging", Warning, Behind),
             Fault::ClockOff(_) => ("clock_off", Warning, Fit),
             Fault::Impaired(link) if link.peer.is_some() => ("link_relayed", Warning, Fit),

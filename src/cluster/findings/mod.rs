@@ -10,22 +10,26 @@
 mod facts;
 mod faults;
 mod groups;
+mod room;
 mod stopping;
 #[cfg(test)]
 mod tests;
 mod words;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::Serialize;
 
 pub use self::facts::{Contact, Facts, FullGroup, LostGroup, Member, NodeFacts, Quorum};
 pub use self::faults::Fault;
 use self::faults::Standing;
+pub use self::room::room_in_words;
 use self::stopping::Stopping;
 pub use self::words::survival;
 use crate::health::Report;
 use quorate_base::{Mutant, NodeId, mutant};
+use quorate_ring::planner::Outlook;
 
 /// The worst comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -89,6 +93,8 @@ pub struct Verdict {
     pub zones: BTreeMap<String, Option<String>>,
     /// Why a rolling restart must not go on to another node.
     pub why_wait: Option<String>,
+    /// `None`: the sizes of the shards aren't known yet.
+    pub room: Option<Arc<Outlook>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
@@ -210,8 +216,12 @@ pub fn verdict(facts: &Facts) -> Verdict {
     let stopping = Stopping { facts, usable };
     let of_node = |&id: &NodeId| {
         let faults = usable.faults(id);
+        let is_unused = facts.room.as_ref().is_some_and(|room| room.unused.contains(&id));
         let node = NodeVerdict {
-            labels: labels(faults),
+            labels: labels(faults)
+                .into_iter()
+                .chain(is_unused.then(|| "adds no capacity".into()))
+                .collect(),
             severity: faults.iter().map(|fault| fault.weight().1).min(),
             why_keep: stopping.why_keep(id),
         };
@@ -219,6 +229,7 @@ pub fn verdict(facts: &Facts) -> Verdict {
     };
     let (causes, others) = of_nodes(facts, usable);
     let mut findings = [causes, groups::findings(facts), others, stopping.zone_findings()].concat();
+    findings.extend(stopping.unplaced().into_iter().chain(room::finding(facts)));
     findings.sort_by_key(|finding| finding.severity);
     Verdict {
         findings,
@@ -226,6 +237,7 @@ pub fn verdict(facts: &Facts) -> Verdict {
         nodes: facts.nodes.members.keys().map(of_node).collect(),
         zones: stopping.zones(),
         why_wait: stopping.why_wait(),
+        room: facts.room.clone(),
     }
 }
 

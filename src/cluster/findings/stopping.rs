@@ -10,6 +10,7 @@ use super::faults::{Fault, Standing};
 use super::words::{groups, nodes};
 use super::{Finding, Severity, Usable};
 use quorate_base::{Mutant, NodeId, mutant};
+use quorate_ring::zones;
 
 /// A node that nobody has met counts as not started yet, and not as failed, while another has run for less than this time.
 const STARTUP_S: u64 = 15 * 60;
@@ -100,7 +101,8 @@ impl Stopping<'_> {
 
     /// Each zone, with the reason if the cluster can't do without it now.
     pub(super) fn zones(&self) -> BTreeMap<String, Option<String>> {
-        let all = self.nodes_by_zone().into_iter();
+        let members = self.facts.nodes.members.iter();
+        let all = zones::with_unplaced(members.map(|(&id, member)| (id, member.zone.as_deref()))).into_iter();
         all.map(|(zone, ids)| (zone.to_owned(), self.why_needed(&ids)))
             .collect()
     }
@@ -135,6 +137,27 @@ node: None,
             })
         };
         zones.filter_map(finding).collect()
+    }
+
+    /// The nodes without a zone, if others have one.
+    pub(super) fn unplaced(&self) -> Option<Finding> {
+        let members = &self.facts.nodes.members;
+        let ids: Vec<NodeId> = (members
+            .iter()
+            .filter(|(_, it)| it.zone.is_none())
+            .map(|(&id, _)| id))
+        .collect();
+        (!ids.is_empty() && ids.len() < members.len()).then(|| Finding {
+            severity: Severity::Warning,
+            cause: "no_zone".into(),
+            culprit: nodes(&ids),
+            node: Some(ids[0]).filter(|_| ids.len() == 1),
+            what: format!(
+                "There is no zone for {}, so what is there may be lost with any zone",
+                nodes(&ids)
+            ),
+            look: "Set `zone` in their config files, or pass --zone, and restart them one at a time.".into(),
+        })
     }
 
     /// Why a tool that starts or restarts the nodes one after another must not go on. It doesn't say which is next, so any has to be safe.

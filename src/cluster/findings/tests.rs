@@ -173,7 +173,7 @@ fn a_relay_has_to_stay() {
 }
 
 #[test]
-fn a_node_that_would_not_come_back_has_to_stay_and_only_the_advice_names_its_files() {
+fn a_node_that_would_not_come_back_keeps_all_running_and_only_the_advice_names_its_files() {
     let mut facts = cluster("---");
     report(&mut facts, 2)
         .start_obstacles
@@ -181,7 +181,7 @@ fn a_node_that_would_not_come_back_has_to_stay_and_only_the_advice_names_its_fil
     let found = verdict(&facts);
     assert_eq!(
         (stoppable(&facts), found.survives, found.is_safe()),
-        (vec![1, 3], Some(1), false)
+        (vec![], Some(0), false)
     );
     assert_eq!(
         found.why_wait.as_deref(),
@@ -218,7 +218,7 @@ fn a_zone_with_half_of_a_groups_voters_is_named() {
         said(&cluster("abcc")),
         ["The loss of zone c would end the quorum of shard-1"]
     );
-    for fine in ["abc", "aaa", "ab", "a--"] {
+    for fine in ["abc", "aaa", "ab", "---"] {
         assert_eq!(said(&cluster(fine)), [""; 0], "{fine}");
     }
     let mut facts = cluster("abc");
@@ -232,6 +232,22 @@ fn a_zone_with_half_of_a_groups_voters_is_named() {
     assert_eq!(spared(&facts), [true; 3]);
     report(&mut facts, 2).refilling = true;
     assert_eq!(spared(&facts), [false, true, false]);
+}
+
+#[test]
+fn a_node_without_a_zone_may_be_lost_with_any() {
+    let found = verdict(&cluster("abc-"));
+    let needed: Vec<&str> = (found
+        .zones
+        .iter()
+        .filter(|(_, why)| why.is_some())
+        .map(|(zone, _)| zone.as_str()))
+    .collect();
+    assert_eq!(
+        (needed, found.findings[0].cause.as_str()),
+        (vec!["b", "c"], "no_zone")
+    );
+    assert!(verdict(&cluster("---")).findings.is_empty());
 }
 
 #[test]

@@ -292,18 +292,11 @@ impl NodeState {
         if router.is_refilling() || self.is_new.load(Ordering::Relaxed) {
             return None;
         }
-        let (used, limit) = (self.memory.used().get(), self.settings.maxmemory());
-        // Mostly protected keys can't make room for a split.
-        let evicts = self.memory.evictable(&router.groups()) >= limit / 4;
         Some(Capacity {
             threads: self.threads as u64,
             percent: self.leader_watch.loads().of(router.me(), Instant::now())?.percent,
             memory: self.memory.limit(),
-            room: if self.memory.refuses(&[]) {
-                Some(0)
-            } else {
-                Capacity::room_within(used, limit, evicts)
-            },
+            unused: None,
         })
     }
 

@@ -19,6 +19,7 @@ use crate::control_plane::metadata::settings::LocalSettings;
 use crate::control_plane::monitors::lagging::Lagging;
 use crate::control_plane::monitors::leader_watch::LeaderWatch;
 use crate::control_plane::monitors::obstacles::Obstacles;
+use crate::control_plane::monitors::room::RoomWatch;
 use crate::control_plane::monitors::standby::KnownMark;
 use crate::control_plane::placement::replica_mover::Progress;
 use crate::control_plane::sentinel::HostMasters;
@@ -114,6 +115,8 @@ pub(crate) struct NodeState {
     /// Confirmed leaders, and the clocks of all nodes.
     pub leader_watch: LeaderWatch,
     pub health: Health,
+    /// The sizes of shards, and the room on all nodes.
+    pub room: RoomWatch,
     /// Transactions of the coordinators that are led here.
     pub drivers: Drivers,
     /// How far the groups led here are with changes of their replicas.
@@ -197,6 +200,7 @@ impl NodeState {
             memory,
             missed: Missed::default(),
             leader_watch: LeaderWatch::new(me, clocks, health.clone(), map.clone(), users.clone()),
+            room: RoomWatch::new(health.clone()),
             health,
             drivers: Drivers::default(),
             moves: Progress::default(),

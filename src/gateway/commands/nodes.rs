@@ -65,12 +65,51 @@ pub(crate) fn parse_cluster_id(digits: &[u8]) -> Option<u128> {
         .filter(|_| digits.len() == 32)
 }
 
-/// `QUORATE REMOVE id`, and with `leaves` false `QUORATE KEEP id`.
-pub(crate) async fn remove(node: &Node, context: &Context, id: &[u8], leaves: bool) -> Reply {
-    match text(id).parse::<NodeId>() {
-        Ok(id) => done(map::change_map(node, context, MapChange::Leaves(id, leaves)).await),
-        Err(_) => Reply::err("ERR the node id must be a number"),
+/// `QUORATE REMOVE id… [FORCE] [DRYRUN]`.
+pub(crate) async fn remove(node: &Node, context: &Context, args: &[bytes::Bytes]) -> Reply {
+    let has = |option: &str| args.iter().any(|arg| arg.eq_ignore_ascii_case(option.as_bytes()));
+    let (is_forced, is_dry) = (has("force"), has("dryrun"));
+    let Some(ids) = ids(&args[..args.len() - usize::from(is_forced) - usize::from(is_dry)]) else {
+        return Reply::err(
+            "ERR the node id must be a number, and options come last: QUORATE REMOVE id [id ...] [FORCE] [DRYRUN]",
+        );
+    };
+    match map::check_removal(node, &ids, is_forced).await {
+        Ok(removal) if is_dry => foreseen(&removal),
+        Ok(_) => done(map::set_leaving(node, context, &ids, true).await),
+        Err(error) => failed(error),
     }
+}
+
+/// `QUORATE KEEP id…`.
+pub(crate) async fn keep(node: &Node, context: &Context, args: &[bytes::Bytes]) -> Reply {
+    match ids(args) {
+        Some(ids) => done(map::set_leaving(node, context, &ids, false).await),
+        None => Reply::err("ERR the node id must be a number"),
+    }
+}
+
+/// `None` unless there is at least one, and all are numbers.
+fn ids(args: &[bytes::Bytes]) -> Option<Vec<NodeId>> {
+    let ids: Option<Vec<NodeId>> = args.iter().map(|id| text(id).parse().ok()).collect();
+    ids.filter(|ids| !ids.is_empty())
+}
+
+fn foreseen(removal: &map::Removal) -> Reply {
+    let nodes = array(&removal.nodes, |(&id, room)| {
+        let limit = Some(room.most).filter(|most| *most < u64::MAX);
+        record([
+            ("id", int(id)),
+            ("memory", int(room.used)),
+            ("limit", limit.map_or(Reply::Nil, int)),
+        ])
+    });
+    record([
+        ("copied", int(removal.copied)),
+        ("nodes", nodes),
+        ("ended_zones", array(&removal.ended_zones, word)),
+        ("obstacle", removal.obstacle.as_ref().map_or(Reply::Nil, word)),
+    ])
 }
 
 /// `QUORATE REPLICAS`: how many replicas groups should have, how many groups have another number, and how many nodes may fail now.
@@ -94,7 +133,7 @@ pub(crate) async fn replicas(node: &Node, context: &Context, args: &[bytes::Byte
             ])
         }
         [sub, number] if sub.eq_ignore_ascii_case(b"set") => match text(number).parse() {
-            Ok(replicas) => done(map::change_map(node, context, MapChange::Replicas(replicas)).await),
+            Ok(replicas) => done(map::set_replicas(node, context, replicas).await),
             Err(_) => Reply::err("ERR the number of replicas must be odd, such as 3"),
         },
         _ => Reply::err("ERR try QUORATE REPLICAS or QUORATE REPLICAS SET n"),
@@ -212,6 +251,7 @@ fn plan_fields(row: &PlanRow) -> Fields {
         Reason::Replicas(MoveReason::Balance) => "balance".into(),
         Reason::Replicas(MoveReason::Sick) => "the node is sick".into(),
         Reason::New => "a new shard".into(),
+        Reason::Split(shards) => format!("{shards} shards, so that all nodes hold keys"),
         Reason::Slots { to, slots: 1 } => format!("1 slot moves to shard-{to}"),
         Reason::Slots { to, slots } => format!("{slots} slots move to shard-{to}"),
     };

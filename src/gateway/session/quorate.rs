@@ -36,8 +36,12 @@ pub(super) async fn quorate(session: &mut Session, args: &[Bytes]) -> Reply {
         [sub] if sub.eq_ignore_ascii_case(b"leaders") => Box::pin(nodes::leaders(node)).await,
         [sub] if sub.eq_ignore_ascii_case(b"routes") => nodes::routes(node),
         [sub] if sub.eq_ignore_ascii_case(b"plan") => nodes::plan(node).await,
-        [sub, id] if sub.eq_ignore_ascii_case(b"remove") => nodes::remove(node, context, id, true).await,
-        [sub, id] if sub.eq_ignore_ascii_case(b"keep") => nodes::remove(node, context, id, false).await,
+        [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"remove") => {
+            Box::pin(nodes::remove(node, context, rest)).await
+        }
+        [sub, ids @ ..] if sub.eq_ignore_ascii_case(b"keep") => {
+            Box::pin(nodes::keep(node, context, ids)).await
+        }
         [sub, group] if sub.eq_ignore_ascii_case(b"cancel") => nodes::cancel(node, context, group).await,
         [sub, rest @ ..] if sub.eq_ignore_ascii_case(b"replicas") => {
             Box::pin(nodes::replicas(node, context, rest)).await

@@ -399,8 +399,9 @@ macro_rules! with_gateway_commands { ($consumer:ident) => { $consumer! {
             this node's slow commands with where their time went; HOTKEYS the keys that its clients use most; BIGKEYS the cluster's \
             largest keys and its memory by prefix; CLIENTS its busiest clients; EVENTS [count] its recent events; NODES lists the cluster's \
             nodes; LEADERS tells which node leads each group, and why; \
-            PLAN lists the groups that change their replicas or slots; REMOVE id moves a node's replicas away and removes it, KEEP \
-            id calls that off; CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \
+            PLAN lists the groups that change their replicas or slots; REMOVE id … [FORCE] [DRYRUN] moves the replicas of nodes away and \
+            removes them, KEEP id … calls that off; \
+            CANCEL group calls off the group's change; REPLICAS tells how many replicas groups have and how many nodes \
             may fail, REPLICAS SET n changes that; SHARDS lists the shards, SHARDS OF key names the one that has a key, SHARDS SET n \
             changes how many there are, SHARDS SET AUTO leaves that to the cluster, \
             SHARDS MOVE from to [slots] moves slots of one to another, SHARDS STOP ends that; SETTINGS lists \

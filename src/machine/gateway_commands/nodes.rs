@@ -152,7 +152,7 @@ subcommands! {
         effect: Ordinary, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|keep" {
-        arity: 3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
+        arity: -3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|leaders" {
@@ -176,7 +176,7 @@ subcommands! {
         effect: Ordinary, cut_off: Answers, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|remove" {
-        arity: 3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
+        arity: -3, flags: [], acl: [Admin, Slow, Dangerous], keys: &[],
         effect: ChangesServer, cut_off: Refuses, listed: Hidden, tags: &[], docs: AS_REDIS,
     }
     "quorate|replicas" {

@@ -92,15 +92,28 @@ impl Plan {
         }
     }
 
-    /// Changes the order of voters until the nodes' shares of preferred leaders differ by one at the most. Nodes that are away keep theirs,
-    /// or each restart would change leaders.
+    /// Changes the order of voters until the nodes' shares of preferred leaders differ by one at the most. Shards come first and count
+    /// alone, since they are most of the work: with a shard for each node, each leads one. Then coordinators even out the rest.
     pub(crate) fn balance_leaders(&mut self) {
-        let Plan { sketch, changes, .. } = self;
-        let nodes = 0..sketch.nodes.len();
-        let mut leads = sketch.leads();
-        let is_closed = |node: &Node| node.standing != Standing::Stays;
-        let mut closed: Vec<bool> = sketch.nodes.iter().map(is_closed).collect();
         let mut changed = BTreeSet::new();
+        self.sketch.even_leaders(true, &mut changed);
+        self.sketch.even_leaders(false, &mut changed);
+        for group in changed {
+            let group = &self.sketch.groups[group];
+            let voters = group.voters.iter().map(|&at| self.sketch.nodes[at].id);
+            self.changes
+                .push(MapChange::Moved(group.id, voters.collect(), None));
+        }
+    }
+}
+
+impl Sketch {
+    /// Adds the shards or the coordinators whose leaders change. Nodes that are away keep theirs, or each restart would change leaders.
+    fn even_leaders(&mut self, of_shards: bool, changed: &mut BTreeSet<usize>) {
+        let nodes = 0..self.nodes.len();
+        let mut leads = self.leads(|group| !of_shards || is_shard(group));
+        let is_closed = |node: &Node| node.standing != Standing::Stays;
+        let mut closed: Vec<bool> = self.nodes.iter().map(is_closed).collect();
         while changed.len() < LEADERS_MAX {
             let load = |at: At| leads[at];
             let candidates = nodes.clone().filter(|&at| !closed[at]);
@@ -113,7 +126,7 @@ impl Plan {
                 break;
             }
             let way = shortest(&[start], &mut closed, load, |from, found| {
-                sketch.find_leaders(from, found);
+                self.find_leaders(from, of_shards, found);
             });
             let Some(end) = way.first().map(|last| last.to) else {
                 continue;
@@ -122,19 +135,12 @@ impl Plan {
             leads[end] += 1;
             for Exchange { group, to, .. } in way {
                 // Stable: the others keep their order.
-                sketch.groups[group].voters.sort_by_key(|&at| at != to);
+                self.groups[group].voters.sort_by_key(|&at| at != to);
                 changed.insert(group);
             }
         }
-        for group in changed {
-            let group = &sketch.groups[group];
-            let voters = group.voters.iter().map(|&at| sketch.nodes[at].id);
-            changes.push(MapChange::Moved(group.id, voters.collect(), None));
-        }
     }
-}
 
-impl Sketch {
     /// A coordinator to move in place of a shard, unless the shard evens out the two nodes' data. Otherwise a new node would get nothing but
     /// shards, and for a while hold more than any node did before. In a cluster that is nearly full, writes would be refused.
     ///
@@ -173,7 +179,7 @@ impl Sketch {
                 for place in part.clone() {
                     let to = self.open[place];
                     let end = place + 1;
-                    if voters.contains(&to) {
+                    if voters.contains(&to) || !self.suits(group, from, to) {
                         kept.push(place..end);
                     } else {
                         found.push(Exchange { group, from, to });
@@ -186,9 +192,9 @@ impl Sketch {
     }
 
     /// Finds nodes that can take over a group's leadership from this one.
-    fn find_leaders(&self, from: At, found: &mut Vec<Exchange>) {
-        // Shards first, because they are more work.
-        for &group in self.held[from].iter().rev() {
+    fn find_leaders(&self, from: At, of_shards: bool, found: &mut Vec<Exchange>) {
+        let held = self.held[from].iter().rev();
+        for &group in held.filter(|group| is_shard(self.groups[**group].id) == of_shards) {
             let Some((&first, others)) = self.groups[group].voters.split_first() else {
                 continue;
             };

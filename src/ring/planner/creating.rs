@@ -28,7 +28,8 @@ impl Plan {
         }
     }
 
-    pub(crate) fn create(&mut self, map: &ClusterMap) {
+    /// `bytes` is the size of all shards.
+    pub(crate) fn create(&mut self, map: &ClusterMap, bytes: u64) {
         let wanted = (0..map.slots.wanted).map(GroupId::Shard);
         let wanted = wanted.chain((0..self.coordinators(map)).map(GroupId::Coordinator));
         let missing = wanted.filter(|group| !map.groups.contains_key(group));
@@ -36,9 +37,10 @@ impl Plan {
         if missing.is_empty() {
             return;
         }
-        let mut leads = self.sketch.leads();
+        let (mut leads, mut shards_led) = (self.sketch.leads(|_| true), self.sketch.leads(is_shard));
+        let each = bytes / u64::from(map.slots.wanted.max(1));
         for id in missing {
-            let Some(mut voters) = self.sketch.voters_of_new(id) else {
+            let Some(mut voters) = self.sketch.voters_of_new(id, each) else {
                 let why = MoveReason::TooFew;
                 self.stuck.push(Waiting::NoNode { group: id, why });
                 continue;
@@ -48,16 +50,18 @@ impl Plan {
             if let Some(first) = voters
                 .iter()
                 .copied()
-                .min_by_key(|&at| (nodes[at].away, leads[at]))
+                .min_by_key(|&at| (nodes[at].away, is_shard(id).then_some(shards_led[at]), leads[at]))
             {
                 voters.sort_by_key(|&at| at != first);
                 leads[first] += 1;
+                shards_led[first] += usize::from(is_shard(id));
             }
             let members = voters.iter().map(|&at| nodes[at].id).collect();
             self.changes.push(MapChange::Create(id, members));
             self.sketch.add(Group {
                 id,
                 voters,
+                bytes: 0,
                 moves: false,
                 settled: true,
             });
@@ -67,14 +71,15 @@ impl Plan {
 
 impl Sketch {
     /// The nodes for a new group: those with the fewest replicas, in different zones if there are enough. A shard goes to those with the
-    /// fewest shards, which have room for its keys. `None`: there are too few nodes.
-    fn voters_of_new(&self, id: GroupId) -> Option<Vec<At>> {
+    /// fewest shards, unless they are too small for one more of `each` bytes. `None`: there are too few nodes.
+    fn voters_of_new(&self, id: GroupId, each: u64) -> Option<Vec<At>> {
         let mut voters = Vec::with_capacity(self.replication);
         while voters.len() < self.replication {
             let others = self.open.iter().copied().filter(|at| !voters.contains(at));
             let present = others.min_by_key(|&at| {
                 let node = &self.nodes[at];
-                let shards = is_shard(id).then_some(node.shards);
+                let shards =
+                    is_shard(id).then_some(((node.shards as u64 + 1) * each > node.room.most, node.shards));
                 (
                     self.uses_zone(&voters, node.zone, None),
                     shards,

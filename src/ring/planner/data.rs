@@ -105,11 +105,12 @@ impl Sketch {
 
     /// The moves that lower the `difference` between the data of two nodes the most. The numbers of their replicas stay, or change places.
     fn between(&self, from: At, to: At, difference: u64, sizes: &[u64]) -> Vec<Step> {
-        let large = self.movable(from, to);
+        let mut large = self.movable(from, to);
+        large.retain(|&large| self.suits(large, from, to));
         let mut small: Vec<Option<usize>> = Vec::new();
         if self.open.contains(&from) {
             // It may arrive before the large one has left.
-            let fits = |small: &usize| sizes[*small].saturating_sub(SHARD_MIB) <= self.nodes[from].room >> 20;
+            let fits = |small: &usize| self.nodes[from].room.fits(self.groups[*small].bytes);
             small.extend(self.movable(to, from).into_iter().filter(fits).map(Some));
         }
         if self.nodes[from].replicas > self.nodes[to].replicas {

@@ -2,10 +2,11 @@
 
 use std::cmp::Reverse;
 
-use super::sketch::{At, Node, Sketch, Standing};
+use super::sketch::{At, Group, Node, Sketch, Standing};
 use super::waiting::Waiting;
 use super::{Plan, RECEIVES_MAX, STEPS_MAX, Step};
-use quorate_machine::map::MoveReason;
+use crate::room::Shortage;
+use quorate_machine::map::{ClusterMap, MoveReason};
 
 /// What a group needs, most urgent first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -25,16 +26,17 @@ enum Need {
 }
 
 impl Plan {
-    pub(crate) fn repair(&mut self) {
+    pub(crate) fn repair(&mut self, map: &ClusterMap) {
         let groups = 0..self.sketch.groups.len();
         let needs = groups.filter_map(|group| Some((self.sketch.need(group)?, group)));
         let mut needs: Vec<(Need, usize)> = needs.collect();
-        needs.sort_unstable();
+        // The largest first, while the most room is left.
+        needs.sort_unstable_by_key(|&(need, group)| (need, Reverse(self.sketch.groups[group].bytes), group));
         for (need, group) in needs {
             if self.steps >= STEPS_MAX {
                 break;
             }
-            match self.sketch.repair(need, group) {
+            match self.sketch.repair(map, need, group) {
                 Ok(step) => self.add(step, true),
                 Err(waiting) => self.stuck.push(waiting),
             }
@@ -60,36 +62,36 @@ impl Sketch {
             Some(Need::Leave)
         } else if voters.len() > self.replication {
             Some(Need::Drop)
-        } else if self.could_heal(voters) {
+        } else if self.could_heal(group) {
             Some(Need::Heal)
         } else {
-            self.could_spread(voters).then_some(Need::Spread)
+            self.could_spread(group).then_some(Need::Spread)
         }
     }
 
     /// Whether each write has to wait for a sick voter, while a healthy node could take its place. A sick minority holds nobody up.
-    fn could_heal(&self, voters: &[At]) -> bool {
+    fn could_heal(&self, group: &Group) -> bool {
+        let voters = &group.voters;
         let nodes = || voters.iter().map(|&at| &self.nodes[at]);
         nodes().filter(|node| !node.sick && !node.away).count() * 2 <= voters.len()
             && nodes().any(|node| node.sick)
             && self.has_quorum(voters)
-            && self.open.iter().any(|at| !voters.contains(at))
+            && self.takers(group).next().is_some()
     }
 
     /// Whether two voters share a zone while another zone has a node for one of them. Each replica counts, so this waits for those that are
     /// away.
-    fn could_spread(&self, voters: &[At]) -> bool {
-        let zone_of = |place: usize| self.nodes[self.open[place]].zone;
+    fn could_spread(&self, group: &Group) -> bool {
+        let voters = &group.voters;
         voters.iter().any(|&at| self.shares_zone(voters, at))
             && self.are_all_present(voters)
             && self
-                .zones
-                .iter()
-                .any(|zone| !self.uses_zone(voters, zone_of(zone.start), None))
+                .takers(group)
+                .any(|at| !self.uses_zone(voters, self.nodes[at].zone, None))
     }
 
     /// The move that a group needs, or why there is none.
-    fn repair(&self, need: Need, group: usize) -> Result<Step, Waiting> {
+    fn repair(&self, map: &ClusterMap, need: Need, group: usize) -> Result<Step, Waiting> {
         let id = self.groups[group].id;
         let voters = &self.groups[group].voters;
         if !self.has_quorum(voters) {
@@ -120,8 +122,8 @@ impl Sketch {
             None
         } else {
             let urgent = matches!(need, Need::Replace | Need::Add);
-            let to = self.best_node(voters, from, urgent);
-            Some(to.ok_or(Waiting::NoNode { group: id, why })?)
+            let to = self.best_node(&self.groups[group], from, urgent);
+            Some(to.ok_or_else(|| self.why_no_node(map, &self.groups[group], from, why))?)
         };
         Ok(Step { group, to, from, why })
     }
@@ -152,12 +154,32 @@ impl Sketch {
 
     /// The node for a group's new replica: in a zone that the group doesn't use, if there is one, and with the fewest replicas. If it is
     /// `urgent`, a node that can begin at once comes first.
-    fn best_node(&self, voters: &[At], from: Option<At>, urgent: bool) -> Option<At> {
-        let others = self.open.iter().copied().filter(|at| !voters.contains(at));
-        others.min_by_key(|&at| {
+    fn best_node(&self, group: &Group, from: Option<At>, urgent: bool) -> Option<At> {
+        self.takers(group).min_by_key(|&at| {
             let node = &self.nodes[at];
             let waits = urgent && node.receives >= RECEIVES_MAX;
-            (self.uses_zone(voters, node.zone, from), waits, node.replicas, at)
+            (
+                self.uses_zone(&group.voters, node.zone, from),
+                waits,
+                node.replicas,
+                at,
+            )
+        })
+    }
+
+    fn why_no_node(&self, map: &ClusterMap, group: &Group, from: Option<At>, why: MoveReason) -> Waiting {
+        let others = self.open.iter().filter(|at| !group.voters.contains(at));
+        let nearest = others.map(|&at| &self.nodes[at]).min_by_key(|node| {
+            (
+                self.uses_zone(&group.voters, node.zone, from),
+                Reverse(node.room.free()),
+            )
+        });
+        let (bytes, group) = (group.bytes, group.id);
+        nearest.map_or(Waiting::NoNode { group, why }, |node| Waiting::NoRoom {
+            group,
+            why,
+            shortage: Shortage::on(map, node.id, &node.room, bytes),
         })
     }
 }

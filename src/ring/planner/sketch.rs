@@ -1,10 +1,12 @@
 //! The cluster as it will be when its moves are done. Nodes and groups are numbered here, because a plan looks at
 //! them very often.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Seen;
+use crate::room::Room;
+use crate::zones;
 use quorate_base::{GroupId, NodeId};
 use quorate_machine::map::ClusterMap;
 
@@ -36,8 +38,8 @@ pub(crate) struct Node {
     pub shards: usize,
     /// Replicas when those moves are done that have begun or begin now.
     pub begun: usize,
-    /// See [`Seen::room`].
-    pub room: u64,
+    /// With all that is planned to arrive. What is planned to leave still counts, since it may leave later.
+    pub room: Room,
     /// Moves towards this node.
     pub receives: usize,
     /// Moves of groups that this node leads.
@@ -56,7 +58,7 @@ impl Node {
             replicas: 0,
             shards: 0,
             begun: 0,
-            room: u64::MAX,
+            room: Room::unlimited(),
             receives: 0,
             sends: 0,
         }
@@ -68,6 +70,8 @@ pub(crate) struct Group {
     pub id: GroupId,
     /// Those after its move, if it has one that has begun or begins now. The first one is the preferred leader.
     pub voters: Vec<At>,
+    /// See [`Rooms::shards`](crate::room::Rooms::shards). With the slots that are on their way to it.
+    pub bytes: u64,
     /// It has such a move.
     pub moves: bool,
     /// It has such a move, or one is planned, or it is new and can't move yet.
@@ -107,6 +111,18 @@ impl Sketch {
                 && !seen.sick.contains_key(&node.id)
         };
         sketch.open = (0..nodes.len()).filter(is_open).collect();
+        let unplaced = zones::unplaced_newcomers(map);
+        let is_placed = |at: &At| !unplaced.contains(&nodes[*at].id);
+        let zones: BTreeSet<usize> = (sketch
+            .open
+            .iter()
+            .copied()
+            .filter(is_placed)
+            .map(|at| nodes[at].zone))
+        .collect();
+        if zones.len() >= sketch.replication {
+            sketch.open.retain(is_placed);
+        }
         sketch.open.sort_by_key(|&at| nodes[at].zone);
         let mut end = 0;
         for zone in sketch.open.chunk_by(|&a, &b| nodes[a].zone == nodes[b].zone) {
@@ -120,6 +136,15 @@ impl Sketch {
     fn add_groups(&mut self, map: &ClusterMap, seen: &Seen) {
         let mut places: BTreeMap<NodeId, At> =
             (0..).zip(&self.nodes).map(|(at, node)| (node.id, at)).collect();
+        let slots = map.slots.moves.iter();
+        let arriving: BTreeMap<GroupId, u64> = slots
+            .map(|(&from, step)| {
+                (
+                    GroupId::Shard(step.to),
+                    seen.rooms.of_slots(map, from, &step.slots),
+                )
+            })
+            .collect();
         for (&id, voters) in &map.groups {
             let mut place = |id: NodeId| {
                 *places.entry(id).or_insert_with(|| {
@@ -135,7 +160,7 @@ impl Sketch {
             for &at in voters.iter().chain(to.iter().filter(|to| !voters.contains(to))) {
                 self.nodes[at].holds += 1;
             }
-            if step.is_some_and(|step| !seen.is_in_vain(map, step)) {
+            if step.is_some_and(|step| !seen.is_in_vain(map, id, step)) {
                 if let Some(to) = to {
                     self.nodes[to].receives += 1;
                     let sender = voters.iter().copied().find(|&at| !self.nodes[at].away);
@@ -149,6 +174,7 @@ impl Sketch {
             self.add(Group {
                 id,
                 voters,
+                bytes: seen.rooms.of_group(id) + arriving.get(&id).unwrap_or(&0),
                 moves: step.is_some(),
                 settled: step.is_some() || map.fresh.contains(&id),
             });
@@ -168,13 +194,29 @@ impl Sketch {
         self.groups.push(group);
     }
 
-    /// For how many groups each node is the preferred leader.
-    pub(crate) fn leads(&self) -> Vec<usize> {
-        let mut leads = vec![0; self.nodes.len()];
-        for first in self.groups.iter().filter_map(|group| group.voters.first()) {
+    /// For how many of the groups that `count` each node is the preferred leader.
+    pub(crate) fn leads(&self, counts: impl Fn(GroupId) -> bool) -> Vec<usize> {
+        let (mut leads, groups) = (vec![0; self.nodes.len()], self.groups.iter());
+        for first in groups
+            .filter(|group| counts(group.id))
+            .filter_map(|group| group.voters.first())
+        {
             leads[*first] += 1;
         }
         leads
+    }
+
+    /// The nodes that could get a new replica of a group now.
+    pub(crate) fn takers<'a>(&'a self, group: &'a Group) -> impl Iterator<Item = At> + 'a {
+        let others = self.open.iter().copied().filter(|at| !group.voters.contains(at));
+        others.filter(|&at| self.nodes[at].room.fits(group.bytes))
+    }
+
+    /// See [`Room::suits`].
+    pub(crate) fn suits(&self, group: usize, from: At, to: At) -> bool {
+        self.nodes[to]
+            .room
+            .suits(self.groups[group].bytes, &self.nodes[from].room)
     }
 
     /// Whether a group with these voters can change them: a majority has to agree.
@@ -185,10 +227,7 @@ impl Sketch {
 
     /// Whether no other node can take any of this node's replicas now.
     pub(crate) fn is_irreplaceable(&self, at: At) -> bool {
-        let can_move = |group: &Group| {
-            let mut open = self.open.iter();
-            self.has_quorum(&group.voters) && open.any(|node| !group.voters.contains(node))
-        };
+        let can_move = |group: &Group| self.has_quorum(&group.voters) && self.takers(group).next().is_some();
         let held = self.groups.iter().filter(|group| group.voters.contains(&at));
         let mut held = held.peekable();
         held.peek().is_some() && !held.any(can_move)
@@ -218,7 +257,7 @@ pub(crate) fn is_shard(group: GroupId) -> bool {
 /// The nodes of the map, in its order.
 fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
     let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
-    let numbered = (0..).zip(&map.nodes);
+    let (numbered, rooms) = ((0..).zip(&map.nodes), seen.rooms.after_arrivals(map));
     numbered
         .map(|(at, (&id, member))| {
             // A zone has the number of its first node.
@@ -233,7 +272,7 @@ fn nodes(map: &ClusterMap, seen: &Seen) -> Vec<Node> {
             };
             Node {
                 sick: seen.is_long_sick(id),
-                room: seen.room.get(&id).copied().unwrap_or(u64::MAX),
+                room: rooms.get(&id).copied().unwrap_or_else(Room::unlimited),
                 ..Node::new(id, zone, standing, seen.away.contains_key(&id))
             }
         })

@@ -193,6 +193,16 @@ impl World {
         self.counts(|voters, node| voters.first() == Some(&node))
     }
 
+    fn leads_of_shards(&self) -> Vec<usize> {
+        let shards = || self.map.groups.iter().filter(|(id, _)| sketch::is_shard(**id));
+        let count = |node: &NodeId| {
+            shards()
+                .filter(|(_, voters)| voters.first() == Some(node))
+                .count()
+        };
+        self.map.nodes.keys().map(count).collect()
+    }
+
     fn zones_of(&self, voters: &[NodeId]) -> usize {
         let zones = voters.iter().map(|node| self.map.nodes[node].zone.as_deref());
         zones.collect::<BTreeSet<_>>().len()
@@ -223,7 +233,9 @@ impl World {
         }
         if self.zones < 2 {
             assert!(spread(&replicas) <= 1, "replicas {replicas:?}: {map:?}");
-            assert!(spread(&leads) <= 1, "leaders {leads:?}: {map:?}");
+            // A coordinator's replicas may all be on nodes that lead a shard more than others.
+            assert!(spread(&leads) <= 2, "leaders {leads:?}: {map:?}");
+            assert!(spread(&self.leads_of_shards()) <= 1, "{map:?}");
             return;
         }
         // Zones of different sizes may stand against an even distribution. But no single move would make it more even.

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::sketch::Standing;
 use super::{Plan, RECEIVES_MAX, SENDS_MAX, STEPS_MAX, Seen};
+use crate::room::Shortage;
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_machine::map::{ClusterMap, Move, MoveReason};
 
@@ -23,6 +24,12 @@ pub enum Waiting {
     NoMajority { group: GroupId, away: Vec<NodeId> },
     /// No node can take a new replica.
     NoNode { group: GroupId, why: MoveReason },
+    /// The nodes that could take a new replica have no room for it.
+    NoRoom {
+        group: GroupId,
+        why: MoveReason,
+        shortage: Shortage,
+    },
     /// Moves towards this node that can't begin yet.
     Queued {
         node: NodeId,
@@ -133,6 +140,9 @@ impl fmt::Display for Waiting {
                  space on full ones, or add one",
                 reason(*why)
             ),
+            Waiting::NoRoom { group, shortage, .. } => {
+                write!(f, "a new replica of {group} fits on no node: {shortage}")
+            }
             Waiting::Queued {
                 node,
                 replicas,
@@ -146,7 +156,7 @@ impl fmt::Display for Waiting {
                 )
             }
             Waiting::Full { node } => {
-                write!(f, "node {node} gets no more replicas: its disk or memory is full")
+                write!(f, "node {node} gets no more replicas: its disk is full")
             }
             Waiting::Away {
                 node,
@@ -177,7 +187,7 @@ impl fmt::Display for HeldUp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             HeldUp::Away(node) => write!(f, "it waits for node {node}, which is down"),
-            HeldUp::Full(node) => write!(f, "it waits for node {node}, whose disk or memory is full"),
+            HeldUp::Full(node) => write!(f, "it waits for node {node}, whose disk is full"),
             HeldUp::NoMajority => write!(f, "it waits for a quorum of its replicas"),
         }
     }

@@ -174,15 +174,19 @@ fn slots_say_what_they_wait_for() {
         let all = flows(&world.map, &world.seen).into_iter();
         all.map(|flow| flow.waits_for).collect()
     };
-    assert_eq!(waits(&world), [Some(Hurdle::New(2)); 2]);
+    assert_eq!(waits(&world), [const { Some(Hurdle::New(2)) }; 2]);
     for change in next_changes(&world.map, &world.seen) {
         world.change(change);
     }
-    assert_eq!(waits(&world), [Some(Hurdle::New(2)); 2], "it has no leader");
+    assert_eq!(
+        waits(&world),
+        [const { Some(Hurdle::New(2)) }; 2],
+        "it has no leader"
+    );
     world.change(MapChange::Formed(GroupId::Shard(2)));
     assert_eq!(waits(&world), [None, Some(Hurdle::Turn)]);
     world.seen.full.insert(3);
-    assert_eq!(waits(&world), [Some(Hurdle::Full(2, 3)); 2]);
+    assert_eq!(waits(&world), [const { Some(Hurdle::Full(2, 3)) }; 2]);
     world.seen.away = [(1, 0), (2, 0)].into();
     assert_eq!(
         waits(&world),

@@ -3,18 +3,23 @@
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::checked::slot_shortage;
 use super::shards::{SlotsRow, moving_slots};
 use super::view::{ANSWER, last_map, seen};
+use crate::control_plane::placement::shard_planner::is_auto;
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use quorate_base::{GroupId, Millis, NodeId, Result};
+use quorate_machine::Rules;
 use quorate_machine::map::{ClusterMap, MapChange, Move, MoveReason};
 use quorate_ring::planner::{Seen, Waiting, next_changes, waits};
+use quorate_ring::sharding::fair_number;
+use quorate_ring::zones::useful_nodes;
 
 /// A group that changes its replicas or its slots or has to, or a node that others wait for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlanRow {
-    /// `None`: the row is about a node.
+    /// `None`: the row is about a node, or about all shards.
     pub group: Option<GroupId>,
     /// The node that gets a replica. `None`: there is none, or it isn't chosen yet.
     pub to: Option<NodeId>,
@@ -38,6 +43,8 @@ pub enum Reason {
     New,
     /// It gives slots to another shard.
     Slots { to: u16, slots: usize },
+    /// The cluster needs so many shards for all its nodes to hold keys.
+    Split(u16),
 }
 
 /// The groups that change their replicas, what hasn't begun and why, and the slots that move. Empty: nothing is planned.
@@ -64,7 +71,31 @@ async fn plan_in(node: &Node, map: &ClusterMap) -> Vec<PlanRow> {
     rows.extend(not_begun(map, &seen));
     let slots = moving_slots(node, map, &seen, Instant::now() + ANSWER).await;
     rows.extend(slots.into_iter().map(slots_row));
+    rows.extend(split(node, map, &seen, rows.is_empty()).await);
     rows
+}
+
+/// The split that new nodes wait for (`placement/shard_planner.rs`). `is_calm`: nothing else is planned.
+async fn split(node: &Node, map: &ClusterMap, seen: &Seen, is_calm: bool) -> Option<PlanRow> {
+    let count = Some(map.slots.wanted)
+        .filter(|wanted| *wanted > 0)
+        .unwrap_or(node.config().cluster.shards);
+    let fair = fair_number(count, useful_nodes(map), map.wanted_replicas().into());
+    if fair == count || !is_auto(&node.settings().stored(), node.config()) {
+        return None;
+    }
+    let waits_for = if let Some(away) = seen.away.keys().next() {
+        format!("node {away}, which is down")
+    } else if Rules::from(map.version) < Rules::newest() {
+        "`quorate upgrade --finalize`".into()
+    } else if !is_calm {
+        "the end of the other moves".into()
+    } else if let Ok(Some(shortage)) = slot_shortage(node, map, MapChange::Shards(fair)).await {
+        format!("room: {shortage}")
+    } else {
+        "further nodes, for a few seconds".into()
+    };
+    Some(row(None, None, None, Reason::Split(fair), waits_for))
 }
 
 async fn moving(node: &Node, group: GroupId, step: Move, limit: Instant) -> PlanRow {
@@ -111,7 +142,9 @@ fn not_begun(map: &ClusterMap, seen: &Seen) -> Vec<PlanRow> {
             // The groups' leaders tell more about their moves, and for a full node nothing has to be done.
             Waiting::Moves { .. } | Waiting::Full { .. } => None,
             Waiting::NoMajority { group, .. } => row(Some(group), None, None, MoveReason::Lost),
-            Waiting::NoNode { group, why } => row(Some(group), None, None, why),
+            Waiting::NoNode { group, why } | Waiting::NoRoom { group, why, .. } => {
+                row(Some(group), None, None, why)
+            }
             Waiting::Queued { node, .. } => row(None, None, Some(node), MoveReason::Balance),
             Waiting::Away { node, .. } => row(None, Some(node), None, MoveReason::Lost),
             Waiting::Leaves { node, .. } => row(None, Some(node), None, MoveReason::Leaves),

@@ -5,13 +5,13 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::checked::check_slots;
 use super::view::{change_map, last_map, read_map, seen};
 use crate::control_plane::placement::shard_planner::is_auto;
 use crate::data_plane::executor::context::Context;
 use crate::node::Node;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::payloads::ShardLoad;
-use quorate_base::limits::SHARDS_MAX;
 use quorate_base::{Error, GroupId, Millis, Result};
 use quorate_machine::SlotSet;
 use quorate_machine::map::{ClusterMap, MapChange};
@@ -128,11 +128,8 @@ async fn load_of(node: &Node, shard: u16, limit: Instant) -> Option<Box<ShardLoa
 /// # Errors
 /// As for [`change_map`].
 pub async fn set_shards(node: &Node, context: &Context, shards: u16) -> Result<()> {
-    map_with_owners(node).await?;
-    // The map refuses other numbers.
-    if (1..=SHARDS_MAX).contains(&shards) {
-        end_auto_shards(node, context).await?;
-    }
+    check_slots(node, &*map_with_owners(node).await?, MapChange::Shards(shards)).await?;
+    end_auto_shards(node, context).await?;
     change_map(node, context, MapChange::Shards(shards)).await
 }
 
@@ -171,7 +168,9 @@ pub async fn give_slots(node: &Node, context: &Context, from: u16, to: u16, whic
     if count == 0 {
         return Err(Error::Invalid(format!("shard-{from} has no slots to give")));
     }
-    change_map(node, context, MapChange::GiveSlots { from, to, slots }).await?;
+    let change = MapChange::GiveSlots { from, to, slots };
+    check_slots(node, &map, change.clone()).await?;
+    change_map(node, context, change).await?;
     Ok(count)
 }
 

@@ -39,6 +39,7 @@ pub struct ShownNode {
     pub host: String,
     pub port: u16,
     pub peer_port: u16,
+    pub zone: Option<String>,
     /// Whose replica it is; `None` for a master.
     pub master: Option<NodeId>,
     /// Whether it is linked with the node that tells this, and not drained. Otherwise it is shown as failed.
@@ -114,6 +115,7 @@ pub fn topology(node: &Node) -> Topology {
             host,
             port,
             peer_port: split(&member.peer).map_or(0, |(_, port)| port),
+            zone: member.zone.clone(),
             master: None,
             is_usable: masters.contains(&id) || usable.is_up(id) && !usable.is_drained(id),
         })
@@ -367,6 +369,7 @@ mod tests {
             host: "db".into(),
             port: 7401,
             peer_port: 7101,
+            zone: None,
             master,
             is_usable: true,
         };

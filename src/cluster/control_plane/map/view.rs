@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::Instant;
 
+use super::checked::seen_here;
 use crate::data_plane::executor::context::Context;
 use crate::node::Node;
 use crate::rpc::agreed::HOME;
@@ -95,14 +96,10 @@ pub(super) async fn seen(node: &Node, map: &ClusterMap, limit: Instant) -> plann
         Presence::Away(ms) => Some((row.id, node.now().saturating_sub(ms))),
         _ => None,
     };
-    let full = node.router().full_disks().into_iter();
     planner::Seen {
-        now: node.now(),
         away: rows(map, answers).into_iter().filter_map(away).collect(),
-        replace_after_ms: node.inner.config.replace_after_ms(),
-        full: full.map(|(id, _)| id).collect(),
-        // Moves that even out data begin at once or not at all, so nothing waits for them.
-        ..planner::Seen::default()
+        // It lacks `sizes`: moves that even out data begin at once or not at all, so nothing waits for them.
+        ..seen_here(node, map)
     }
 }
 

@@ -8,4 +8,5 @@ pub(crate) mod loads;
 pub(crate) mod members;
 pub(crate) mod obstacles;
 pub(crate) mod outage;
+pub(crate) mod room;
 pub(crate) mod standby;

@@ -14,6 +14,8 @@ use tokio::time::{sleep, timeout};
 
 use quorate_host::until_beat;
 
+/// The subject whose obstacles mean that the node stores nothing which a restart would find.
+pub(crate) const DATA: &str = "the data directory";
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 const CONFIRM_AFTER: Duration = Duration::from_secs(1);
 /// A look that takes longer is an obstacle itself: a start would wait for the same thing.
@@ -26,6 +28,11 @@ pub(crate) struct Obstacles(Arc<Mutex<BTreeMap<&'static str, Vec<String>>>>);
 impl Obstacles {
     pub(crate) fn all(&self) -> Vec<String> {
         self.0.lock().values().flatten().cloned().collect()
+    }
+
+    /// The first obstacle in the data directory.
+    pub(crate) fn of_data(&self) -> Option<String> {
+        self.of(DATA).into_iter().next()
     }
 
     fn of(&self, subject: &str) -> Vec<String> {

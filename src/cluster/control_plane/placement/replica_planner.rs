@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 
 use crate::control_plane::monitors::members;
+use crate::control_plane::monitors::room::RoomWatch;
 use crate::data_plane::memory::Memory;
 use crate::findings::Usable;
 use crate::health::Health;
@@ -20,15 +21,12 @@ use quorate_host::until_beat;
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::{Body, Coordinator, Machine, Request};
 use quorate_raft::Group;
-use quorate_ring::planner::{Seen, Sizes, next_changes};
-use quorate_ring::slots::next_slots;
+use quorate_ring::planner::{Seen, Sizes, all_changes};
 
 /// How often to look for changes that the map doesn't tell of.
 const EVERY: Duration = Duration::from_millis(500);
 /// A new leader first finds out which nodes are there.
 const LOOKS_FIRST: Duration = Duration::from_secs(3);
-/// How often the leaders of shards are asked for their sizes.
-const MEASURES: Duration = Duration::from_secs(10);
 /// Time for nodes to tell about themselves.
 const ANSWER: Duration = Duration::from_secs(1);
 
@@ -36,6 +34,7 @@ pub(crate) struct Planning {
     pub router: Router,
     pub memory: Memory,
     pub health: Health,
+    pub room: RoomWatch,
     /// See [`Seen::replace_after_ms`].
     pub replace_after_ms: Option<u64>,
     /// Whether a second node gets a replica of every group, instead of half of the groups.
@@ -49,9 +48,6 @@ struct Watch {
     away: BTreeMap<NodeId, Instant>,
     sick: BTreeMap<NodeId, Instant>,
     sizes: Sizes,
-    slot_bytes: BTreeMap<u16, u64>,
-    room: BTreeMap<NodeId, u64>,
-    measured: Option<Instant>,
 }
 
 impl Planning {
@@ -76,19 +72,22 @@ impl Planning {
             away: BTreeMap::new(),
             sick: BTreeMap::new(),
             sizes: Sizes::default(),
-            slot_bytes: BTreeMap::new(),
-            room: BTreeMap::new(),
-            measured: None,
         });
         watch.look(&map, &self.router).await;
         watch.note_sick(&map, &members::usable(&self.router, &self.health));
-        watch.measure(&self.router, &self.memory).await;
+        let rooms = self.room.rooms(&map);
+        if self.room.knows_sizes(&map) {
+            let sizes = rooms.shards.iter();
+            watch
+                .sizes
+                .learn(sizes.map(|(&shard, &bytes)| (GroupId::Shard(shard), bytes)));
+        }
         if watch.since.elapsed() < LOOKS_FIRST {
             return;
         }
         let now = group.now();
         let since = |away: &Instant| now.saturating_sub(millis(away.elapsed()));
-        let seen = Seen {
+        let mut seen = Seen {
             now,
             away: watch.away.iter().map(|(&node, at)| (node, since(at))).collect(),
             sick: watch.sick.iter().map(|(&node, at)| (node, since(at))).collect(),
@@ -100,11 +99,15 @@ impl Planning {
                 .map(|(node, _)| node)
                 .collect(),
             sizes: watch.sizes.clone(),
-            room: watch.room.clone(),
-            slot_bytes: watch.slot_bytes.clone(),
+            rooms,
             copy_bytes_max: Some(self.memory.room_for_copy()),
         };
         let mut changes = self.changes(&map, &seen);
+        let begins = |change: &MapChange| matches!(change, MapChange::Begin(..) | MapChange::BeginSlots(..));
+        if changes.iter().any(begins) {
+            seen.rooms = self.room.exact_rooms(&map, &self.router).await;
+            changes = self.changes(&map, &seen);
+        }
         self.keep_holders(&mut changes).await;
         if changes.is_empty() {
             return;
@@ -120,7 +123,7 @@ impl Planning {
         if self.grows_replicas && map.has_unused_second() && !mutant::is(Mutant::SecondNodeTakesHalf) {
             return vec![MapChange::Replicas(2)];
         }
-        [next_changes(map, seen), next_slots(map, seen)].concat()
+        all_changes(map, seen)
     }
 
     /// Puts off the removal of nodes that still run replicas. The map may lack these: a move that was called off may have been carried out
@@ -172,36 +175,6 @@ impl Watch {
         for &node in map.nodes.keys().filter(|&&node| usable.is_sick(node)) {
             self.sick.entry(node).or_insert_with(Instant::now);
         }
-    }
-
-    /// Asks for the sizes of the shards and the room on the nodes, if that was long ago.
-    async fn measure(&mut self, router: &Router, memory: &Memory) {
-        if self.measured.is_some_and(|at| at.elapsed() < MEASURES) {
-            return;
-        }
-        self.measured = Some(Instant::now());
-        let limit = Instant::now() + ANSWER;
-        let (nodes, mut sizes) = (router.linked().into_iter().chain([router.me()]), Vec::new());
-        let replies = router.ask_nodes(nodes, &PeerRequest::About, limit).await;
-        self.room.clear();
-        for (node, reply) in replies {
-            let PeerReply::About(about) = reply else {
-                continue;
-            };
-            let below_maxmemory =
-                (about.memory_limit > 0).then(|| about.memory_limit.saturating_sub(about.memory));
-            let room = below_maxmemory.into_iter().chain(memory.left_on(node)).min();
-            self.room.extend(room.map(|room| (node, room)));
-            sizes.extend(about.sizes);
-        }
-        let ring = router.map().ring();
-        for &(group, bytes) in &sizes {
-            if let GroupId::Shard(shard) = group {
-                self.slot_bytes
-                    .insert(shard, bytes / ring.slots_of(shard).max(1) as u64);
-            }
-        }
-        self.sizes.learn(sizes);
     }
 }
 

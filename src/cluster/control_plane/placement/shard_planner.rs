@@ -9,18 +9,22 @@ use std::time::Duration;
 use futures::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::control_plane::monitors::room::RoomWatch;
 use crate::rpc::agreed::HOME;
 use crate::rpc::messages::{PeerReply, PeerRequest};
 use crate::rpc::router::Router;
 use crate::settings::{Setting, Settings};
 use quorate_base::{GroupId, Millis, NodeId};
 use quorate_config::{Config, Timeouts};
+use quorate_host::elsewhere;
 use quorate_machine::map::{ClusterMap, MapChange};
 use quorate_machine::settings::{ShardAction, StoredSettings};
 use quorate_machine::{Body, Machine, Request, Response, Rules};
 use quorate_raft::Group;
+use quorate_ring::planner::{Seen, rehearse};
 use quorate_ring::relief::Load;
 use quorate_ring::sharding::{Action, Capacity, Concern, LOOKS, Planner, Policy, Shard, View};
+use quorate_ring::zones::useful_nodes;
 
 const PAUSE_MS_MIN: Millis = 100;
 /// Time for a leader to tell its shard's load, and that of each slot, for which it walks over all keys.
@@ -30,6 +34,7 @@ const WALK: Duration = Duration::from_secs(60);
 pub(crate) struct Sharding {
     pub router: Router,
     pub config: Arc<Config>,
+    pub room: RoomWatch,
     pub settings: Settings,
     pub stopping: Arc<AtomicBool>,
 }
@@ -49,6 +54,7 @@ impl Sharding {
     /// Runs until the node stops.
     pub(crate) async fn run(self) {
         let (mut planner, mut term, start) = (Planner::default(), None, Instant::now());
+        let mut said = None;
         while !self.stopping.load(Ordering::Relaxed) {
             sleep(Duration::from_millis((self.after_ms() / LOOKS).max(PAUSE_MS_MIN))).await;
             let home = self.router.group(HOME);
@@ -57,8 +63,13 @@ impl Sharding {
                 planner = Planner::default();
             }
             if let Some(home) = home.filter(Group::is_leader) {
-                self.look(&home, &mut planner, start.elapsed().as_millis() as Millis)
-                    .await;
+                let now = start.elapsed().as_millis() as Millis;
+                for (concern, why) in self.look(&home, &mut planner, now).await {
+                    // New nodes that can't get shards are due again every few seconds.
+                    if said.replace(concern) != Some(concern) || concern != Concern::Nodes {
+                        tracing::info!("the shards stay as they are: {concern}, but {why}");
+                    }
+                }
             }
         }
     }
@@ -70,26 +81,48 @@ impl Sharding {
         }
     }
 
-    async fn look(&self, home: &Group, planner: &mut Planner, now: Millis) {
+    /// Acts on the first concern that has a remedy. Returns those before it, with the reasons why they have none.
+    async fn look(&self, home: &Group, planner: &mut Planner, now: Millis) -> Vec<(Concern, String)> {
+        let mut declined = Vec::new();
         let Some((map, stored)) = home.peek(map_and_settings) else {
-            return;
+            return declined;
         };
         let Some(view) = self.view(&map, &stored).await else {
-            return planner.interrupt();
+            planner.interrupt();
+            return declined;
         };
         for concern in planner.look(now, &view) {
-            match self
-                .slots(concern)
-                .await
-                .and_then(|slots| view.remedy(concern, slots))
-            {
+            match self.remedy(&map, &view, concern).await {
                 Ok(action) => {
                     self.act(home, map.epoch, &stored, concern, action).await;
-                    return planner.interrupt();
+                    planner.interrupt();
+                    break;
                 }
-                Err(why) => tracing::info!("the shards stay as they are: {concern}, but {why}"),
+                Err(why) => declined.push((concern, why)),
             }
         }
+        declined
+    }
+
+    /// Only what fits is begun. Half a split would leave uneven shards, and keep all later actions from beginning.
+    async fn remedy(&self, map: &ClusterMap, view: &View, concern: Concern) -> Result<Action, String> {
+        let action = view.remedy(concern, self.slots(concern).await?)?;
+        let mut map = map.clone();
+        let planned = MapChange::Planned(map.epoch, vec![self.owners(), action.change.clone()]);
+        map.change(planned).map_err(|why| why.to_string())?;
+        let seen = Seen {
+            rooms: self.room.exact_rooms(&map, &self.router).await,
+            ..Seen::default()
+        };
+        if seen.rooms.are_ample() {
+            return Ok(action);
+        }
+        let end = elsewhere(async move { rehearse(map, seen) }).await;
+        end.slot_shortage.map_or(Ok(action), Err)
+    }
+
+    fn owners(&self) -> MapChange {
+        MapChange::Owners(self.router.map().founding().owners().to_vec())
     }
 
     /// `None`: this is no time to move slots.
@@ -109,6 +142,7 @@ impl Sharding {
             policy,
             replication: map.replication.into(),
             nodes: self.nodes(map).await?,
+            useful_nodes: useful_nodes(map),
             shards: self.shards(map).await?,
         })
     }
@@ -184,8 +218,7 @@ impl Sharding {
     /// Changes the map unless it has changed since `epoch`, and records why. Each node logs that record.
     async fn act(&self, home: &Group, epoch: u64, stored: &StoredSettings, concern: Concern, action: Action) {
         let Action { change, text } = action;
-        let owners = MapChange::Owners(self.router.map().founding().owners().to_vec());
-        let planned = Body::Map(Box::new(MapChange::Planned(epoch, vec![owners, change])));
+        let planned = Body::Map(Box::new(MapChange::Planned(epoch, vec![self.owners(), change])));
         let failure = match home.propose(Request::anonymous(planned)).await {
             Ok(Response::MapRefused(why)) => Some(why.to_string()),
             Ok(_) => None,

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use super::config_check::{CheckConfig, Running};
 use super::opened::{check_identity, check_watermark};
 use super::replicas::Replicas;
+use crate::control_plane::monitors::obstacles::DATA;
 use crate::node::Node;
 use quorate_base::NodeId;
 use quorate_config::Config;
@@ -47,7 +48,7 @@ pub(super) fn watch(node: &Node, store: &Store, replicas: &Replicas, check_confi
     }
     let inspection = Inspection::new(store, replicas.journal.clone(), replicas.snapshots.clone());
     let (obstacles, own) = (node.node_state().obstacles.clone(), node.clone());
-    quorate_host::spawn(obstacles.clone().watch("the data directory", move || {
+    quorate_host::spawn(obstacles.clone().watch(DATA, move || {
         let (inspection, map, mut identity) =
             (inspection.clone(), own.known_map(), own.inner.identity.clone());
         identity.refilling = own.is_refilling();

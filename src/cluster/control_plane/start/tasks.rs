@@ -25,6 +25,7 @@ use crate::control_plane::placement::replica_mover::Moving;
 use crate::control_plane::placement::replica_planner::Planning;
 use crate::control_plane::placement::shard_planner::Sharding;
 use crate::control_plane::placement::slots::SlotMoving;
+use crate::control_plane::status::outlook;
 use crate::control_plane::status::report::{self, missing_replica};
 use crate::data_plane::commit::kept_votes;
 use crate::data_plane::commit::recovery::Recovery;
@@ -155,6 +156,7 @@ fn start_moving(node: &Node) {
         router: inner.router.clone(),
         memory: inner.node_state.memory.clone(),
         health: inner.node_state.health.clone(),
+        room: inner.node_state.room.clone(),
         replace_after_ms: inner.config.replace_after_ms(),
         grows_replicas: inner.node_state.grows_replicas,
         stopping: Arc::clone(&inner.stopping),
@@ -163,6 +165,7 @@ fn start_moving(node: &Node) {
     let sharding = Sharding {
         router: inner.router.clone(),
         config: Arc::clone(&inner.config),
+        room: inner.node_state.room.clone(),
         settings: inner.node_state.settings.clone(),
         stopping: Arc::clone(&inner.stopping),
     };
@@ -278,6 +281,7 @@ fn start_housekeeping(node: &Node, fatal: watch::Sender<Option<String>>) {
     };
     quorate_host::spawn(housekeeping.run());
     quorate_host::spawn(report::keep_fresh(node.clone()));
+    quorate_host::spawn(outlook::keep_fresh(node.clone()));
 }
 
 fn start_checks(node: &Node, replicas: &Replicas) {

@@ -26,7 +26,13 @@ pub fn verdict_by(node: &Node, map: &ClusterMap) -> Verdict {
 #[must_use]
 pub fn why_not_caught_up(node: &Node) -> Option<String> {
     let facts = gather(node, &node.known_map());
-    findings::why_not_caught_up(&facts.nodes.members[&node.id()].report, &facts)
+    // Obstacles in its config don't count: all nodes may have them, and would then get no clients.
+    let lost = node
+        .node_state()
+        .obstacles
+        .of_data()
+        .map(|_| "the node's data directory is missing or damaged".into());
+    lost.or_else(|| findings::why_not_caught_up(&facts.nodes.members[&node.id()].report, &facts))
 }
 
 pub(super) fn gather(node: &Node, map: &ClusterMap) -> Facts {
@@ -36,6 +42,7 @@ pub(super) fn gather(node: &Node, map: &ClusterMap) -> Facts {
     Facts {
         standby_lag_s: standby.and_then(|standby| standby.lag_s),
         nodes: members::facts(node.router(), &node.node_state().health),
+        room: node.node_state().room.outlook(),
         silent_addresses: Vec::new(),
         quorums: quorums(map),
         groups: node.all_groups().len(),

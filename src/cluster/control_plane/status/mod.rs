@@ -5,6 +5,7 @@ mod facts;
 pub(crate) mod figures;
 mod halted;
 pub(crate) mod measured;
+pub(crate) mod outlook;
 pub(crate) mod readiness;
 pub(crate) mod report;
 pub(crate) mod slow;

@@ -17,7 +17,7 @@
 //! Copies of keys whose slots move may borrow half of the reserve. They soon replace the originals, so writes aren't refused for them.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -60,6 +60,8 @@ struct Inner {
     used: Used,
     /// `u64::MAX`: unknown, so there is no limit.
     bound: AtomicU64,
+    /// [`Guard::arrived`] at that measurement.
+    arrived: AtomicI64,
     limit: AtomicU64,
     seen: Mutex<LastMeasurement>,
     is_full: AtomicBool,
@@ -144,6 +146,7 @@ impl Guard {
                 look,
                 used,
                 bound: AtomicU64::new(u64::MAX),
+                arrived: AtomicI64::new(0),
                 limit: AtomicU64::new(0),
                 seen: Mutex::default(),
                 is_full: AtomicBool::new(false),
@@ -157,7 +160,19 @@ impl Guard {
     /// The limit for this node's keys. `None`: free memory is unknown.
     #[must_use]
     pub(crate) fn bound(&self) -> Option<u64> {
-        Some(self.inner.bound.load(Ordering::Relaxed)).filter(|bound| *bound != u64::MAX)
+        let bound = Some(self.inner.bound.load(Ordering::Relaxed)).filter(|bound| *bound != u64::MAX)?;
+        // A replica takes its memory while it is loaded, and then counts all at once. It must not seem to exceed the bound for that.
+        let since = self.arrived() - self.inner.arrived.load(Ordering::Relaxed);
+        Some(
+            bound
+                .saturating_add(since.max(0).cast_unsigned())
+                .min(u64::MAX - 1),
+        )
+    }
+
+    /// The bytes that have come by moves, without those that have left.
+    fn arrived(&self) -> i64 {
+        self.inner.used.get().cast_signed() - self.inner.used.written()
     }
 
     /// Sets whether the policy allows to evict any key.
@@ -191,10 +206,12 @@ impl Guard {
         };
         let mut seen = inner.seen.lock();
         let (nodes, evicts) = (nodes_here(), self.can_evict());
+        let arrived = self.arrived();
         let bound = seen.judge(room, (inner.used.get(), inner.used.copies()), nodes, evicts);
         let is_full = seen.full.is_some();
         // In messages between nodes, 0 means that there is no limit.
         inner.bound.store(bound.clamp(1, u64::MAX - 1), Ordering::Relaxed);
+        inner.arrived.store(arrived, Ordering::Relaxed);
         inner.limit.store(room.limit, Ordering::Relaxed);
         inner.is_full.store(is_full, Ordering::Relaxed);
         let (free_mib, limit_mib) = (room.free >> 20, room.limit >> 20);

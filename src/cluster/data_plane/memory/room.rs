@@ -76,17 +76,6 @@ impl Memory {
             .map_or(0, |(bytes, _)| bytes)
     }
 
-    /// The bytes that are left below a node's limits. Another node tells of a limit only when it comes near it.
-    pub(crate) fn left_on(&self, node: NodeId) -> Option<u64> {
-        let fullnesses = &self.inner.fullnesses;
-        let limits = if node == self.inner.me {
-            fullnesses.own().collect()
-        } else {
-            fullnesses.of_others([node].iter())
-        };
-        limits.iter().map(|it| it.limit.saturating_sub(it.used)).min()
-    }
-
     /// What the copy of one move of slots may take on any node: half of a shard's share, since the sizes of slots are only estimates.
     pub(crate) fn room_for_copy(&self) -> u64 {
         let nodes: Vec<NodeId> = self.inner.map.get().nodes.keys().copied().collect();

@@ -63,6 +63,29 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
         lag,
     );
     write_sick(page, status);
+    write_room(page, status);
+}
+
+fn write_room(page: &mut Page, status: &NodeStatus) {
+    let room = status.verdict.room.as_deref();
+    page.gauges(
+        "quorate_room_bytes",
+        "How much more data fits into the cluster, if it spreads evenly over the slots",
+        room.and_then(|room| room.more_bytes)
+            .map(|bytes| (labels(&[]), bytes)),
+    );
+    let repairs = room.into_iter().flat_map(|room| {
+        let nodes = ("node", room.without_node.values().all(Option::is_none));
+        let zones = ("zone", room.without_zone.values().all(Option::is_none));
+        [Some(nodes), (!room.without_zone.is_empty()).then_some(zones)]
+            .into_iter()
+            .flatten()
+    });
+    page.gauges(
+        "quorate_could_repair",
+        "1 if the cluster could rebuild the replicas of any one node, or zone, on the others",
+        repairs.map(|(loss, could)| (labels(&[("loss", loss)]), u8::from(could))),
+    );
 }
 
 fn write_sick(page: &mut Page, status: &NodeStatus) {
