@@ -1,10 +1,12 @@
 //! The options that say where the nodes are, and whether to reach them by TLS.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate::config::{ClientEndpoints, ConfigFile};
 use quorate::host::tls::{FileError, TlsFiles};
+
+use super::successors;
 
 /// The first nodes of `quorate dev` and `quorate init`.
 const DEFAULT: [&str; 3] = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"];
@@ -80,6 +82,17 @@ pub fn require_ports(addresses: &[String]) -> Result<(), String> {
     }
 }
 
+/// The nodes of a config file, and then those that have taken their places.
+fn with_successors(file: &Path) -> Result<ClientEndpoints, String> {
+    let mut way = ConfigFile::way_for_clients(file).map_err(|e| e.to_string())?;
+    for later in successors::read(file)? {
+        if !way.addresses.contains(&later.client) {
+            way.addresses.push(later.client);
+        }
+    }
+    Ok(way)
+}
+
 pub fn explain(error: &FileError) -> String {
     format!("{error}. Pass the CA certificate with --cacert")
 }
@@ -104,10 +117,7 @@ impl AddressOptions {
             return Err("--cert and --key must be given together".into());
         }
         let (way, user) = match &self.config {
-            Some(file) => (
-                ConfigFile::way_for_clients(file).map_err(|e| e.to_string())?,
-                None,
-            ),
+            Some(file) => (with_successors(file)?, None),
             None => self.given()?,
         };
         let by_tls = way.is_by_tls || *tls || cacert.is_some() || cert.is_some();

@@ -43,6 +43,22 @@ pub fn run(options: &CertificateOptions) -> Exit {
     Ok(out::finish(&format!("Wrote {file}.pem and {file}.key.\n"), 0))
 }
 
+/// Issues a node's certificate in the directory of the CA, if that has the CA's key. Returns whether it has.
+///
+/// # Errors
+/// Text for the user.
+pub fn for_new_node(dir: &Path, name: &str, host: &str) -> Result<bool, String> {
+    let has_key = dir.join(format!("{AUTHORITY}.key")).exists();
+    if has_key {
+        issue(&CertificateOptions {
+            name: name.into(),
+            hosts: vec![host.into()],
+            dir: dir.into(),
+        })?;
+    }
+    Ok(has_key)
+}
+
 fn issue(options: &CertificateOptions) -> Result<(), String> {
     let CertificateOptions { name, hosts, dir } = options;
     if name.is_empty() || name.contains('/') || name == AUTHORITY {

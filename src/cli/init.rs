@@ -1,8 +1,8 @@
 //! `quorate init`: writes a config file with comments, and prints the commands that start its cluster.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::fs;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use quorate::host::{look_up, random_u64};
 use super::map::shards::number_or_auto;
 use super::out::{self, Exit};
 use super::redis_conf::RedisConf;
-use super::source::{BASE_PORT, bare, is_this_machine};
+use super::source::{BASE_PORT, address, is_this_machine};
 use super::{certificate, init_node, template};
 
 const FILE: &str = "quorate.toml";
@@ -37,9 +37,12 @@ pub struct InitOptions {
     /// their data there, too.
     #[arg(value_name = "HOST")]
     arguments: Vec<String>,
-    /// Number of nodes, if all run on this machine.
-    #[arg(long, default_value_t = 3)]
-    nodes: usize,
+    /// Number of nodes, if all run on this machine. Default: 3, or for `quorate init node` 1.
+    #[arg(long)]
+    nodes: Option<usize>,
+    /// Racks or availability zones, separated by commas. The nodes get them in turn.
+    #[arg(long, alias = "zone", value_delimiter = ',', value_name = "ZONE", value_parser = zone)]
+    zones: Vec<String>,
     /// A fixed number of shards. Default: auto, with which the cluster splits and merges shards by itself.
     #[arg(long, conflicts_with = "join", value_parser = number_or_auto)]
     shards: Option<String>,
@@ -53,12 +56,12 @@ pub struct InitOptions {
     /// A file is refused if one of its restrictions would be lost, such as `rename-command`.
     #[arg(long, value_name = "REDIS_CONF", conflicts_with = "join")]
     from: Option<PathBuf>,
-    /// For `quorate init node`: the config file of the cluster or of another node, whose ports and protection the new one gets.
+    /// For `quorate init node`: the config file of the cluster or of another node, whose ports and protection the new ones get.
     ///
-    /// Without it, the first node of --join is asked for its ports, with the password in `QUORATE_PASSWORD`.
-    #[arg(long, value_name = "FILE", requires = "join")]
+    /// Default: ./quorate.toml. With --join alone, its first node is asked for its ports, with the password in `QUORATE_PASSWORD`.
+    #[arg(long, alias = "config", value_name = "FILE", conflicts_with_all = ["from", "shards"])]
     like: Option<PathBuf>,
-    /// For `quorate init node`: peer addresses of running nodes, separated by commas.
+    /// For `quorate init node`: peer addresses of running nodes, separated by commas. Default: the nodes of --like.
     #[arg(long, value_delimiter = ',', value_name = "HOST:PEER_PORT")]
     join: Vec<String>,
     /// Also create a private CA and node certificates, and require TLS on all ports.
@@ -107,33 +110,62 @@ pub fn run(options: &InitOptions) -> Exit {
 }
 
 fn init(options: &InitOptions) -> Result<String, String> {
-    if !options.join.is_empty() {
-        return match options.arguments.split_first() {
-            Some((what, rest)) if what == "node" => {
-                let wishes = init_node::Wishes {
-                    seeds: &options.join,
-                    like: options.like.as_deref(),
-                    base: options.base_port,
-                    by_tls: options.tls,
-                };
-                init_node::init(rest, &wishes)
-            }
-            _ => Err("--join is for a new node: quorate init node --join HOST:PEER_PORT DIR".into()),
-        };
+    match options.arguments.split_first() {
+        Some((what, rest)) if what == "node" => init_nodes(options, rest),
+        _ if options.join.is_empty() && options.like.is_none() => init_cluster(options),
+        _ => Err("--join and --like are for new nodes: quorate init node HOST --like quorate.toml".into()),
     }
-    init_cluster(options)
+}
+
+fn zone(name: &str) -> Result<String, &'static str> {
+    let name = Some(name.trim()).filter(|name| !name.is_empty() && !name.contains(char::is_control));
+    name.map(String::from)
+        .ok_or("a zone needs a name, as in --zones a,b,c")
+}
+
+/// The number of nodes, which is `usual` unless hosts or --nodes tell it.
+fn count(options: &InitOptions, hosts: &[String], usual: usize) -> Result<usize, String> {
+    let count = Some(hosts.len())
+        .filter(|count| *count > 0)
+        .or(options.nodes)
+        .unwrap_or(usual);
+    if count == 0 || count > NODES_MAX {
+        return Err(format!("{count} nodes: must be 1 to {NODES_MAX}"));
+    }
+    if options.zones.len() > count {
+        return Err(format!(
+            "--zones names {} zones for {count} node(s): give each zone a node",
+            options.zones.len()
+        ));
+    }
+    Ok(count)
+}
+
+fn init_nodes(options: &InitOptions, arguments: &[String]) -> Result<String, String> {
+    if options.from.is_some() || options.shards.is_some() {
+        return Err(
+            "--from and --shards are for a new cluster. A new node gets its settings from the running one"
+                .into(),
+        );
+    }
+    let (hosts, dir) = split(arguments);
+    let wishes = init_node::Wishes {
+        hosts,
+        count: count(options, hosts, 1)?,
+        zones: &options.zones,
+        seeds: &options.join,
+        like: (options.like.as_deref()).or(options.join.is_empty().then_some(Path::new(FILE))),
+        base: options.base_port,
+        by_tls: options.tls,
+    };
+    let said = init_node::init(&dir, &wishes)?;
+    warn_of_unknown(hosts);
+    Ok(said)
 }
 
 fn init_cluster(options: &InitOptions) -> Result<String, String> {
     let (hosts, dir) = split(&options.arguments);
-    let count = if hosts.is_empty() {
-        options.nodes
-    } else {
-        hosts.len()
-    };
-    if count == 0 || count > NODES_MAX {
-        return Err(format!("{count} nodes: must be 1 to {NODES_MAX}"));
-    }
+    let count = count(options, hosts, 3)?;
     let from = options.from.as_deref().map(RedisConf::read).transpose()?;
     let is_converted = from.is_some();
     let redis = from.unwrap_or_default();
@@ -142,7 +174,7 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
         None if is_converted => redis.port(protection.by_tls)?,
         given => given.unwrap_or(BASE_PORT),
     };
-    let text = config(hosts, count, base, redis.is_cluster())?;
+    let text = with_zones(&config(hosts, count, base, redis.is_cluster())?, &options.zones);
     let mut why = String::new();
     let mut text = with_groups(
         &text,
@@ -191,7 +223,18 @@ fn init_cluster(options: &InitOptions) -> Result<String, String> {
     } else {
         "With three replicas of each key, the cluster can survive the failure of one node."
     };
-    Ok(format!("Wrote {}.\n{why}{survives}\n\n{next}", path.display()))
+    let zones = few_zones(&options.zones);
+    Ok(format!(
+        "Wrote {}.\n{why}{survives}{zones}\n\n{next}",
+        path.display()
+    ))
+}
+
+fn few_zones(zones: &[String]) -> &'static str {
+    match BTreeSet::from_iter(zones).len() {
+        1 | 2 => " To survive the loss of a zone, it needs three different ones, as in --zones a,b,c.",
+        _ => "",
+    }
 }
 
 /// The line that names the converted users who need no password. `bind` or `protected-mode` may have been all that guarded them.
@@ -226,6 +269,22 @@ fn with_groups(text: &str, nodes: usize, processors: usize, shards: Option<&str>
             "\ncoordinators = 3\n",
             &format!("\ncoordinators = {coordinators}\n"),
         )
+}
+
+/// The text of a config file whose nodes have these zones in turn.
+fn with_zones(text: &str, zones: &[String]) -> String {
+    let mut zones = zones.iter().cycle();
+    let mut sections = text.split_inclusive("[[node]]");
+    let mut all = sections.next().unwrap_or_default().to_owned();
+    for section in sections {
+        let Some(zone) = zones.next() else {
+            return text.into();
+        };
+        let line = format!("\nzone = {}\n", toml::Value::from(zone.as_str()));
+        let example = "\n# zone = \"a\"\n";
+        all += &section.replacen(if section.contains(example) { example } else { "\n" }, &line, 1);
+    }
+    all
 }
 
 fn is_working_directory(dir: &Path) -> bool {
@@ -275,16 +334,6 @@ fn warn_of_unknown(hosts: &[String]) {
         out::error(format_args!(
             "warning: {error}. Is it the name of a machine? A directory is written with a slash"
         ));
-    }
-}
-
-/// `host:port`, for an IP address or a name.
-fn address(host: &str, port: u16) -> Result<String, String> {
-    let host = bare(host);
-    match host.parse() {
-        Ok(ip) => Ok(SocketAddr::new(ip, port).to_string()),
-        Err(_) if host.contains(':') => Err(format!("{host}: leave out the port; --base-port sets it")),
-        Err(_) => Ok(format!("{host}:{port}")),
     }
 }
 
@@ -426,7 +475,8 @@ mod tests {
     fn options(arguments: Vec<String>, tls: bool) -> InitOptions {
         InitOptions {
             arguments,
-            nodes: 3,
+            nodes: Some(3),
+            zones: Vec::new(),
             shards: None,
             base_port: None,
             from: None,

@@ -3,12 +3,13 @@
 use std::path::Path;
 
 use clap::{Args, Command, FromArgMatches};
+use quorate::cluster::member_of;
 use quorate::config::{AccessSection, ConfigFile, NodeSection, PeersSection, TlsSection};
 use redis_protocol::resp2::types::BytesFrame;
 
 use super::nodes::NodeOptions;
-use super::out;
 use super::source::{BASE_PORT, PORT_STEP, host_and_base};
+use super::{out, successors};
 
 /// What a new node copies. The cluster gives it all other settings when it joins.
 #[derive(Debug, Default)]
@@ -17,38 +18,49 @@ pub struct Model {
     pub ports: Vec<(&'static str, u16)>,
     pub tls: TlsSection,
     pub peers: PeersSection,
-    /// Only `protected_mode` is copied, since the new file isn't secret.
+    /// `protected_mode` is copied, and the password if the node needs it to join.
     pub access: AccessSection,
     /// The cluster's `token`. Empty if it has none, or was asked.
     pub token: String,
+    /// The peer addresses of the nodes that the file knows of.
+    pub seeds: Vec<String>,
+    pub has_zones: bool,
 }
 
 impl Model {
     /// The first node of a config file.
     pub fn of_file(file: &Path) -> Result<Model, String> {
-        let (token, section, tls, peers, access) =
-            match ConfigFile::load_for_client(file).map_err(|e| format!("--like: {e}"))? {
-                ConfigFile::Cluster(mut config) => (
-                    config.cluster.token,
-                    config.nodes.swap_remove(0),
-                    config.tls,
-                    config.peers,
-                    config.access,
-                ),
-                ConfigFile::Node(node) => (
-                    node.changes.token().into(),
-                    node.section,
-                    node.tls,
-                    node.peers,
-                    node.access,
-                ),
-            };
+        let loaded = ConfigFile::load_for_client(file).map_err(|e| format!("--like: {e}"))?;
+        let mut seeds = match &loaded {
+            ConfigFile::Cluster(config) => config.nodes.iter().map(|node| member_of(node).peer).collect(),
+            ConfigFile::Node(node) => [vec![member_of(&node.section).peer], node.join.clone()].concat(),
+        };
+        // They come first, since the others may be gone.
+        seeds.splice(..0, successors::read(file)?.into_iter().map(|later| later.peer));
+        let (token, section, tls, peers, access) = match loaded {
+            ConfigFile::Cluster(mut config) => (
+                config.cluster.token,
+                config.nodes.swap_remove(0),
+                config.tls,
+                config.peers,
+                config.access,
+            ),
+            ConfigFile::Node(node) => (
+                node.changes.token().into(),
+                node.section,
+                node.tls,
+                node.peers,
+                node.access,
+            ),
+        };
         Ok(Model {
             ports: ports(&section),
             tls,
             peers,
             access,
             token,
+            seeds,
+            has_zones: section.zone.is_some(),
         })
     }
 
@@ -90,8 +102,10 @@ impl Model {
             BytesFrame::Error(why) => Err(why.to_string()),
             _ => Err("it is no node of Quorate".into()),
         });
+        let found = found.map_err(|why| format!("{address}: {why}"))?;
         Ok(Model {
-            ports: ports(&found.map_err(|why| format!("{address}: {why}"))?),
+            ports: ports(&found),
+            has_zones: found.zone.is_some(),
             ..Model::default()
         })
     }
@@ -111,7 +125,13 @@ fn section(row: &BytesFrame) -> Option<NodeSection> {
         })
     };
     let required = [field("client")?, field("peer")?, field("admin")?];
-    NodeSection::elsewhere(0, required, [field("memcached"), field("redis_cluster")], None).ok()
+    NodeSection::elsewhere(
+        0,
+        required,
+        [field("memcached"), field("redis_cluster")],
+        field("zone"),
+    )
+    .ok()
 }
 
 fn ports(section: &NodeSection) -> Vec<(&'static str, u16)> {

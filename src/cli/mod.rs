@@ -36,6 +36,7 @@ mod signals;
 mod source;
 mod started;
 mod status;
+mod successors;
 mod table;
 mod template;
 mod txn;
@@ -99,8 +100,8 @@ enum Command {
     /// For this machine: `quorate init`. For three others: `quorate init db1 db2 db3`, which also sets a password and makes certificates
     /// for TLS. The file is quorate.toml; it explains every setting.
     ///
-    /// For a new node of a running cluster, on the machine that it will run on: `quorate init node --join HOST:PEER_PORT DIR`. The file is
-    /// node.toml. It gets the ports of the others. With --like and one of their config files, it gets their TLS settings, too.
+    /// For new nodes of a running cluster: `quorate init node db4 db5 db6 --zones a,b,c --like quorate.toml`. Each gets a file with the ports
+    /// and the TLS settings of the others, and a certificate if the CA key is at hand. Without hosts, the node is for this machine.
     Init(init::InitOptions),
     /// Issue a client or node certificate, signed by the CA that `quorate init --tls` created.
     Certificate(certificate::CertificateOptions),

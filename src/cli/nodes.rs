@@ -19,7 +19,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::addresses::{AddressOptions, explain};
-use super::out::{Failure, wrong};
+use super::out::{self, Failure, wrong};
+use super::successors;
 use super::user::UserOptions;
 
 /// Time limit for a node's answer. A user learns within two seconds that there is none.
@@ -39,7 +40,7 @@ pub struct NodeOptions {
 pub struct Nodes {
     /// `host:port`, for each node.
     pub addresses: Vec<String>,
-    /// The nodes' ids, in the same order. Empty: only their addresses are known.
+    /// The ids of the first of these, which a cluster's config file names. Empty: only addresses are known.
     pub ids: Vec<u64>,
     /// The name that the config file gives the cluster.
     pub name: Option<String>,
@@ -106,6 +107,14 @@ impl NodeOptions {
         })
     }
 
+    /// Keeps what `--config` needs to find the cluster of these `rows` of `QUORATE NODES` in future.
+    pub fn note_successors(&self, nodes: &Nodes, rows: &serde_json::Value) {
+        let config = self.addresses.config.as_deref().filter(|path| path.is_file());
+        if let Some(Err(why)) = config.map(|config| successors::note(config, &nodes.ids, rows)) {
+            out::error(format_args!("warning: {why}"));
+        }
+    }
+
     /// What to do if no node can be used, for these reasons.
     pub fn advice<'a>(&self, whys: impl IntoIterator<Item = &'a String>) -> String {
         let all: Vec<_> = whys.into_iter().map(|why| advice_on(why)).collect();
@@ -122,7 +131,8 @@ impl NodeOptions {
     fn how_to_start(&self) -> String {
         match &self.addresses.config {
             Some(file) => format!(
-                "Start the nodes: quorate server --config {} --node 1, and so on",
+                "Start the nodes: quorate server --config {} --node 1, and so on. If they have been replaced, name a later node with \
+                 --addr HOST:PORT, or pass its config file",
                 file.display()
             ),
             None if self.addresses.addr.is_empty() => {

@@ -372,6 +372,18 @@ pub fn bare(host: &str) -> &str {
     host.trim_start_matches('[').trim_end_matches(']')
 }
 
+/// `host:port`, for an IP address or a name.
+pub fn address(host: &str, port: u16) -> Result<String, String> {
+    let host = bare(host);
+    if host.contains(':') && host.parse::<IpAddr>().is_err() {
+        return Err(format!("{host}: leave out the port; --base-port sets it"));
+    }
+    if host.contains(',') {
+        return Err(format!("{host}: separate hosts by spaces"));
+    }
+    Ok(quorate::base::host_port(host, port))
+}
+
 /// The host in a peer address, and the client port that usually goes with it.
 pub fn host_and_base(peer: &str) -> Result<(&str, u16), String> {
     let found = peer.rsplit_once(':').and_then(|(host, port)| {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use clap::Args;
 use futures::future::join_all;
-use quorate::cluster::findings::{NodeVerdict, Verdict, survival, verdict};
+use quorate::cluster::findings::{NodeVerdict, Verdict, room_in_words, survival, verdict};
 use redis_protocol::resp2::types::BytesFrame;
 use serde_json::Value;
 
@@ -71,6 +71,13 @@ pub fn run(options: &StatusOptions) -> Exit {
             leave_out_absent(&mut answers);
         }
         let mut notes = removed::take(&mut answers, &nodes.ids);
+        // Whether a successor that doesn't answer is still a member, only the others know.
+        let successors = &nodes.addresses[if nodes.ids.is_empty() {
+            nodes.addresses.len()
+        } else {
+            nodes.ids.len()
+        }..];
+        answers.retain(|(address, answer)| answer.is_ok() || !successors.contains(address));
         // Programs expect one object for each node that they have named.
         if !options.json {
             notes.extend(runtime.block_on(others::add(&nodes, &mut answers)));
@@ -81,6 +88,7 @@ pub fn run(options: &StatusOptions) -> Exit {
         } else {
             let rows_max = (is_terminal && !options.all).then_some(ROWS_MAX);
             notes.extend(survives(&answers, &verdict).into_iter().chain(zones(&verdict)));
+            notes.extend(verdict.room.iter().flat_map(|room| room_in_words(room)));
             let notes = match notes.join("\n") {
                 none if none.is_empty() => none,
                 lines => format!("\n{lines}\n"),

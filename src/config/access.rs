@@ -68,6 +68,12 @@ impl AccessSection {
         !self.requirepass.reveal().is_empty() || self.file().is_some()
     }
 
+    /// `requirepass`, if it is set.
+    #[must_use]
+    pub fn password(&self) -> Option<&Secret> {
+        Some(&self.requirepass).filter(|password| !password.reveal().is_empty())
+    }
+
     /// Whether protected mode applies to a client at this address.
     #[must_use]
     pub fn protects_from(&self, client: IpAddr) -> bool {

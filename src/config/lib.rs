@@ -421,7 +421,9 @@ impl Config {
             .ok_or_else(|| ConfigError {
                 file: "(config)".into(),
                 key: "node".into(),
-                reason: format!("there is no node {id}"),
+                reason: format!(
+                    "there is no node {id}; one that has joined later has a config file of its own"
+                ),
             })
     }
 

@@ -62,7 +62,7 @@ impl ClientEndpoints {
             ids: Vec::new(),
             is_by_tls: tls.covers(Port::Client),
             authority: tls.authority.clone(),
-            password: Some(access.requirepass.clone()).filter(|password| !password.reveal().is_empty()),
+            password: access.password().cloned(),
         }
     }
 }

@@ -14,6 +14,8 @@ mod batches;
 mod blocking;
 mod boundaries;
 mod bundles;
+#[cfg(target_os = "linux")]
+mod capacity;
 mod catching_up;
 mod cluster_port;
 mod command_line;

@@ -28,6 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const EVERY: Duration = Duration::from_secs(1);
 /// Moves a terminal's cursor to the first line, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[2J";
+const NODES: &[&str] = &["QUORATE", "NODES"];
 /// Exit codes of a list: a node doesn't answer; something isn't over yet.
 const FAILED: u8 = 1;
 const UNDER_WAY: u8 = 3;
@@ -77,16 +78,17 @@ fn list(options: &ListOptions, request: &[&str], show: Show) -> Exit {
 
 /// Sends a change, and prints `done` if it is accepted.
 fn change(options: &ListOptions, request: &[&str], done: &str) -> Exit {
-    if options.watch {
-        return Err(wrong("--watch applies only to the list, not to subcommands"));
-    }
-    let reply = Cluster::new(&options.nodes)?.ask(request)?;
+    let reply = Cluster::for_change(options)?.ask(request)?;
+    Ok(print_reply(options, &reply, done))
+}
+
+fn print_reply(options: &ListOptions, reply: &Value, done: &str) -> ExitCode {
     let text = if options.json {
         format!("{reply}\n")
     } else {
         format!("{done}\n")
     };
-    Ok(out::finish(&text, 0))
+    out::finish(&text, 0)
 }
 
 /// The nodes that can be asked.
@@ -105,6 +107,13 @@ impl<'a> Cluster<'a> {
         })
     }
 
+    fn for_change(options: &'a ListOptions) -> Result<Cluster<'a>, Failure> {
+        if options.watch {
+            return Err(wrong("--watch applies only to the list, not to subcommands"));
+        }
+        Cluster::new(&options.nodes)
+    }
+
     /// Asks the first node that answers.
     ///
     /// # Errors
@@ -118,7 +127,13 @@ impl<'a> Cluster<'a> {
                         let why = data.to_string();
                         return Err(why.strip_prefix("ERR ").unwrap_or(&why).into());
                     }
-                    Ok(reply) => return Ok(value(reply)),
+                    Ok(reply) => {
+                        let reply = value(reply);
+                        if request == NODES {
+                            self.options.note_successors(&self.nodes, &reply);
+                        }
+                        return Ok(reply);
+                    }
                     Err(why) => failed.push(format!("{address}: {why}")),
                 }
             }

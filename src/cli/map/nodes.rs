@@ -1,10 +1,12 @@
-//! `quorate nodes`: lists the nodes of a cluster, has one removed, or keeps it after all.
+//! `quorate nodes`: lists the nodes of a cluster, has some removed, or keeps them after all.
+
+use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use super::{FAILED, ListOptions, UNDER_WAY, change, list, span};
-use crate::cli::out::Exit;
+use super::{Cluster, FAILED, ListOptions, NODES, UNDER_WAY, change, list, print_reply, span};
+use crate::cli::out::{self, Exit};
 use crate::cli::reply::cell;
 use crate::cli::status::{in_capitals, size};
 use crate::cli::table::Table;
@@ -20,30 +22,101 @@ pub struct NodesOptions {
 
 #[derive(Debug, Subcommand)]
 enum NodesCommand {
-    /// Move a node's replicas to other nodes, then remove it from the cluster permanently.
+    /// Move the replicas of nodes to the others, then remove them from the cluster permanently.
     ///
-    /// Returns without waiting for the moves. The node's id is never reused.
+    /// Returns without waiting for the moves. It is refused if the other nodes have no room, or if the cluster would no longer survive the
+    /// loss of a zone. The ids are never reused.
     Remove {
-        /// Id of the node.
-        id: u64,
+        /// Ids of the nodes.
+        #[arg(required = true, value_delimiter = ',', value_name = "ID")]
+        ids: Vec<u64>,
+        /// Only check the removal, and show how full the other nodes would be.
+        #[arg(long)]
+        dry_run: bool,
+        /// Begin although a zone ends, or room is missing. Replicas still move only where they fit, so the removal may wait for room.
+        #[arg(long)]
+        force: bool,
     },
-    /// Cancel the removal of a node.
+    /// Cancel the removal of nodes.
     Keep {
-        /// Id of the node.
-        id: u64,
+        /// Ids of the nodes.
+        #[arg(required = true, value_delimiter = ',', value_name = "ID")]
+        ids: Vec<u64>,
     },
 }
 
 pub fn run(options: &NodesOptions) -> Exit {
-    let (word, id, done) = match &options.what {
-        None => return list(&options.list, &["QUORATE", "NODES"], show),
-        Some(NodesCommand::Remove { id }) => {
-            let done = format!("removing node {id}; `quorate nodes` shows how many replicas it still has");
-            ("REMOVE", id, done)
-        }
-        Some(NodesCommand::Keep { id }) => ("KEEP", id, format!("node {id} stays in the cluster")),
+    let words = |ids: &[u64]| {
+        BTreeSet::from_iter(ids)
+            .into_iter()
+            .map(u64::to_string)
+            .collect::<Vec<_>>()
     };
-    change(&options.list, &["QUORATE", word, &id.to_string()], &done)
+    match &options.what {
+        None => list(&options.list, NODES, show),
+        Some(NodesCommand::Remove { ids, dry_run, force }) => {
+            remove(&options.list, &words(ids), *dry_run, *force)
+        }
+        Some(NodesCommand::Keep { ids }) => {
+            let ids = words(ids);
+            let stay = if ids.len() == 1 { "stays" } else { "stay" };
+            change(
+                &options.list,
+                &request("KEEP", &ids),
+                &format!("{} {stay} in the cluster", named(&ids)),
+            )
+        }
+    }
+}
+
+fn request<'a>(command: &'a str, ids: &'a [String]) -> Vec<&'a str> {
+    ["QUORATE", command]
+        .into_iter()
+        .chain(ids.iter().map(String::as_str))
+        .collect()
+}
+
+fn named(ids: &[String]) -> String {
+    format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, ids.join(", "))
+}
+
+fn remove(options: &ListOptions, ids: &[String], is_dry: bool, is_forced: bool) -> Exit {
+    let (cluster, mut request) = (Cluster::for_change(options)?, request("REMOVE", ids));
+    request.extend(is_forced.then_some("FORCE"));
+    let foreseen = cluster.ask(&[&request[..], &["DRYRUN"]].concat())?;
+    let ended = foreseen["ended_zones"].as_array().into_iter().flatten();
+    let ended: Vec<String> = ended
+        .map(|zone| format!("Zone {} is left without a running node.\n", cell(zone)))
+        .chain(
+            foreseen["obstacle"]
+                .as_str()
+                .map(|why| format!("The removal has to wait: {why}.\n")),
+        )
+        .collect();
+    let (ended, nodes) = (ended.concat(), named(ids));
+    if is_dry {
+        let copied = size(&foreseen["copied"]);
+        let text = format!(
+            "Removing {nodes} would copy {copied}, and leave:\n\n{}\n{ended}Nothing is changed.",
+            rooms(&foreseen)
+        );
+        return Ok(print_reply(options, &foreseen, &text));
+    }
+    let reply = cluster.ask(&request)?;
+    // This may be the last moment at which a node of the config file can tell its successors.
+    if let Err(why) = cluster.ask(NODES) {
+        out::error(format_args!("warning: the nodes can't be listed: {why}"));
+    }
+    let done = format!("{ended}removing {nodes}; `quorate nodes` shows how many replicas are left");
+    Ok(print_reply(options, &reply, &done))
+}
+
+fn rooms(foreseen: &Value) -> Table {
+    let mut table = Table::new(&["node", "memory", "limit"], &[0, 1, 2]);
+    for row in foreseen["nodes"].as_array().into_iter().flatten() {
+        table.row(vec![cell(&row["id"]), size(&row["memory"]), size(&row["limit"])]);
+    }
+    table
 }
 
 fn show(rows: &Value) -> (String, u8) {

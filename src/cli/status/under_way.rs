@@ -111,7 +111,7 @@ fn moves(plan: &[Value]) -> Vec<String> {
     let line = |row: &Value| {
         let [group, from, to, why] = ["group", "from", "to", "why"].map(|name| cell(&row[name]));
         match row["waits_for"].as_str().map(plain) {
-            Some(sentence) if sentence.starts_with(&group) => sentence,
+            Some(sentence) if sentence.starts_with(&group) || from == to => sentence,
             Some(what) => format!("{group} from {from} to {to}: {why}; waits for {what}"),
             None => format!("{group} from {from} to {to}: {why}"),
         }
