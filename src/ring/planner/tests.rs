@@ -233,9 +233,20 @@ impl World {
         }
         if self.zones < 2 {
             assert!(spread(&replicas) <= 1, "replicas {replicas:?}: {map:?}");
-            // A coordinator's replicas may all be on nodes that lead a shard more than others.
-            assert!(spread(&leads) <= 2, "leaders {leads:?}: {map:?}");
-            assert!(spread(&self.leads_of_shards()) <= 1, "{map:?}");
+            // Shards even out among themselves, and coordinators fill the gaps, as far as the places of their replicas allow.
+            let of_shards = self.leads_of_shards();
+            for (&group, voters) in &map.groups {
+                let leads = if sketch::is_shard(group) {
+                    &of_shards
+                } else {
+                    &leads
+                };
+                let led = |node: &NodeId| leads[all.binary_search(node).expect("a node of the map")];
+                assert!(
+                    voters.iter().all(|other| led(&voters[0]) <= led(other) + 1),
+                    "{group}, leaders {leads:?}: {map:?}"
+                );
+            }
             return;
         }
         // Zones of different sizes may stand against an even distribution. But no single move would make it more even.
