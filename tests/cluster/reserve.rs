@@ -72,12 +72,14 @@ impl Applications {
 fn run(command: &mut Command) -> String {
     eventually("the command ends in time", PATIENCE, || {
         let ran = command.output().expect("it can be run");
-        let said = String::from_utf8_lossy(&[ran.stdout, ran.stderr].concat()).into_owned();
+        let said = String::from_utf8_lossy(&[&ran.stdout[..], &ran.stderr].concat()).into_owned();
         assert!(
             ran.status.success() || said.contains("timed out"),
             "{command:?}: {said}"
         );
-        ran.status.success().then_some(said)
+        // On a busy machine, redis-cli may report that its first connection has ended, and succeed with a second one.
+        let printed = String::from_utf8_lossy(&ran.stdout).into_owned();
+        ran.status.success().then_some(printed)
     })
 }
 
