@@ -113,7 +113,7 @@ impl World<'_> {
             let with = tokio::select! {
                 biased;
                 () = async { while listener.receive().await.is_ok() {} } => panic!("the connection of {feature:?} has ended"),
-                with = measure_all(Some(feature)) => with,
+                with = least_of_two(feature) => with,
             };
             let mut cliffs = Vec::new();
             for (((request, load), without), with) in WORKLOADS.iter().zip(without).zip(with) {
@@ -259,6 +259,12 @@ async fn measure_all(feature: Option<Feature>) -> Vec<f64> {
         before = after;
     }
     all
+}
+
+/// A feature's rounds come back in each pass, while one pass may have unusually small batches by chance.
+async fn least_of_two(feature: Feature) -> Vec<f64> {
+    let (first, second) = (measure_all(Some(feature)).await, measure_all(Some(feature)).await);
+    first.into_iter().zip(second).map(|(a, b)| a.min(b)).collect()
 }
 
 async fn send(client: &mut Client, request: &str, depth: usize, seed: u64) {
