@@ -208,8 +208,9 @@ fn report(world: &World, event: &str, played: &Played, fewest: usize) {
         played.changes,
         played.slowest.as_secs_f64() * 1000.0
     );
+    // Shards even out first, and a coordinator's replicas may all be on nodes that lead one more of them.
     assert!(
-        replicas <= 1 && leads <= 1,
+        replicas <= 1 && leads <= 2,
         "{event}: {replicas} replicas, {leads} leaders"
     );
     if fewest > 0 {
