@@ -32,11 +32,11 @@ const CHANGED_BYTES_MIN: u64 = 16 << 10;
 #[derive(Clone)]
 pub(crate) struct RoomWatch {
     health: Health,
-    known: Arc<Mutex<Known>>,
+    known: Arc<Mutex<Measurements>>,
 }
 
 #[derive(Default)]
-struct Known {
+struct Measurements {
     shards: BTreeMap<u16, u64>,
     /// The map's epoch and the data of each node when these were asked for.
     measured: (u64, BTreeMap<NodeId, u64>),
