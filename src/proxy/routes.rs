@@ -21,7 +21,7 @@ struct Range {
     leader: u64,
     /// The nodes that answer reads by themselves; only the near ones, if there are any.
     readers: Vec<u64>,
-    /// The leader and those of them that lead nothing, which share a crowd of writes. Empty if the leader isn't among the readers: one
+    /// The leader, and then those of them that lead nothing, which share a crowd of writes. Empty if the leader isn't among the readers: one
     /// follower might get most writes then, and so draw the leadership to itself.
     helpers: Vec<u64>,
 }
@@ -52,11 +52,10 @@ impl Routes {
         }
         let leaders: BTreeSet<u64> = routes.ranges.iter().map(|range| range.leader).collect();
         for range in &mut routes.ranges {
-            let helps = |node: &&u64| **node == range.leader || !leaders.contains(node);
-            let has_leader = range.readers.contains(&range.leader);
-            range
-                .helpers
-                .extend(range.readers.iter().filter(helps).filter(|_| has_leader));
+            if range.readers.contains(&range.leader) {
+                let idle = range.readers.iter().filter(|node| !leaders.contains(node));
+                range.helpers = [&range.leader].into_iter().chain(idle).copied().collect();
+            }
         }
         routes
     }
@@ -77,12 +76,12 @@ impl Routes {
         let Some(range) = self.range_of(hint.slot) else {
             return (home, None);
         };
-        let one_of = |nodes: &[u64]| {
-            let stays = !self.is_uneven && nodes.contains(&home);
-            if stays { home } else { nodes[pick % nodes.len()] }
+        let home_or = |suitable: &[u64], others: &[u64]| {
+            let stays = !self.is_uneven && suitable.contains(&home);
+            if stays { home } else { others[pick % others.len()] }
         };
         if !hint.may_write {
-            return (one_of(&range.readers), None);
+            return (home_or(&range.readers, &range.readers), None);
         }
         // Two-phase commit costs the same at any node, so the leaders are spared the rest.
         let second = hint.second.and_then(|slot| self.range_of(slot));
@@ -94,7 +93,12 @@ impl Routes {
             .get(&range.leader)
             .filter(|_| hint.is_light && range.helpers.len() > 1);
         match leader.map(|leader| leader.crowd.join(now)) {
-            Some((open, true)) => (one_of(&range.helpers), Some(open)),
+            Some((open, true)) => {
+                // The leader also has the work of leading. So if several followers help, they take the connections from other homes.
+                let is_spared = range.helpers.len() > 2 && !range.helpers.contains(&home);
+                let others = &range.helpers[usize::from(is_spared)..];
+                (home_or(&range.helpers, others), Some(open))
+            }
             other => (range.leader, other.map(|(open, _)| open)),
         }
     }
@@ -157,9 +161,9 @@ mod tests {
             let (routes, now) = (Routes::read(b"", lines, None), Instant::now());
             let open: Vec<_> = (0..100).map(|pick| routes.best(hint, (4, pick), now)).collect();
             assert_eq!(open[0].0, 2);
-            [open[97].0, open[99].0, routes.best(hint, (3, 0), now).0]
+            [open[98].0, open[99].0, routes.best(hint, (3, 0), now).0]
         };
-        assert_eq!(crowded(LINES, hint(0, true)), [2, 1, 3]);
+        assert_eq!(crowded(LINES, hint(0, true)), [1, 3, 3]);
         assert_eq!(
             crowded(
                 LINES,
@@ -172,7 +176,8 @@ mod tests {
         );
         assert_eq!(
             crowded(&[LINES, b"slots 30 39 1\n"].concat(), hint(0, true)),
-            [3, 3, 3]
+            [2, 3, 3],
+            "one follower alone would get most writes"
         );
     }
 
