@@ -167,9 +167,9 @@ impl SlowSteps {
     /// The steps of these transactions, and the reads of these groups that have ended `within` this time.
     #[must_use]
     pub fn find(&self, txns: &BTreeSet<TxnId>, reads: &BTreeSet<GroupId>, within: Duration) -> Vec<SlowStep> {
-        let steps = self.steps.lock();
+        let (steps, now) = (self.steps.lock(), Instant::now());
         let found = steps.iter().filter_map(|(ended, step)| {
-            let ago = ended.elapsed();
+            let ago = now - *ended;
             let wanted = match &step.txn {
                 Some(txn) => txns.contains(txn),
                 None => ago <= within && reads.contains(&step.group),
