@@ -6,6 +6,7 @@ mod tests;
 
 use std::borrow::Borrow;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -32,12 +33,19 @@ struct Tries<'a> {
     /// Whether a copy was sent whose outcome isn't known. It may still be executed.
     sent: bool,
     conflicts: u32,
+    /// How often a node has answered `TRYAGAIN`.
+    refusals: u32,
     backoff: Backoff<'a>,
 }
 
 /// True if the request had no effect and may succeed soon. A full disk doesn't count: it may stay full for long.
 pub(super) fn may_retry(error: &Error) -> bool {
     matches!(error, Error::Retry(_) | Error::Unavailable(_)) && !error.is_disk_full()
+}
+
+/// A node that keeps refusing may have too much to do, so the pauses double, up to eight times the first.
+fn pause_after(refusals: u32) -> Duration {
+    PAUSE * (1 << refusals.min(3))
 }
 
 impl<'a> Tries<'a> {
@@ -48,6 +56,7 @@ impl<'a> Tries<'a> {
             number: is_write.then(|| client.number()),
             sent: false,
             conflicts: 0,
+            refusals: 0,
             backoff: Backoff::new(&client.inner.turn),
         }
     }
@@ -141,7 +150,11 @@ impl<'a> Tries<'a> {
             // it takes a new one.
             self.number = Some(self.client.number());
         }
-        sleep(PAUSE).await;
+        let pause = pause_after(self.refusals);
+        self.refusals += u32::from(matches!(error, Error::Retry(_)));
+        // The last try gets as much time as after the shortest pause.
+        let left = self.deadline.saturating_duration_since(Instant::now() + PAUSE);
+        sleep(pause.min(left).max(PAUSE)).await;
         None
     }
 

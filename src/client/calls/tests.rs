@@ -242,3 +242,19 @@ async fn a_refused_copy_of_a_write_leaves_its_outcome_unknown() {
         .await;
     assert!(matches!(answer, Err(Error::Unknown { .. })), "{answer:?}");
 }
+
+/// Fails if the pauses stay at their first length, which adds to an overload.
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_refused_again_and_again_backs_off() {
+    let busy: Play = |_, request| request.contains("GET k").then_some("-TRYAGAIN busy\r\n").or(ONE);
+    let (client, nodes) = Played::connect(&["a:1"], busy).await;
+    let began = Instant::now();
+    let result = client.command(&["GET", "k"], false).await;
+    assert!(matches!(result, Err(Error::Retry(_))), "{result:?}");
+    let at_even_pace = began.elapsed().div_duration_f64(crate::PAUSE) as usize;
+    let tries = nodes.count("GET k");
+    assert!(
+        (4..at_even_pace / 4).contains(&tries),
+        "{tries} of {at_even_pace}"
+    );
+}
