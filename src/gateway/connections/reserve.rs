@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
@@ -22,8 +23,10 @@ use quorate_host::files;
 
 pub(crate) const TOO_MANY: &str = "ERR max number of clients reached";
 
-/// How long a screened connection may be silent while others wait for its place, and otherwise.
-const SILENCE_IF_CROWDED: Duration = Duration::from_millis(250);
+/// How long a screened connection may be silent while others wait for its place, while descriptors are short, and otherwise. The first
+/// lets a full queue of the kernel pass before a tool behind it times out.
+const SILENCE_IF_CROWDED: Duration = Duration::from_millis(50);
+const SILENCE_IF_SHORT: Duration = Duration::from_millis(250);
 const SILENCE: Duration = Duration::from_secs(1);
 /// How long a connection is screened, whatever it sends.
 const SCREENING: Duration = Duration::from_secs(3);
@@ -53,6 +56,8 @@ fn is_among(commands: &str, request: &[Bytes]) -> bool {
 pub(crate) struct Reserve {
     screened: Arc<Semaphore>,
     reserved: Arc<Semaphore>,
+    /// When the last free place for screening was taken.
+    filled_at: Mutex<Option<Instant>>,
 }
 
 impl Default for Reserve {
@@ -60,6 +65,7 @@ impl Default for Reserve {
         Reserve {
             screened: Arc::new(Semaphore::new(CONNECTIONS_SCREENED)),
             reserved: Arc::new(Semaphore::new(CONNECTIONS_RESERVED)),
+            filled_at: Mutex::default(),
         }
     }
 }
@@ -67,12 +73,22 @@ impl Default for Reserve {
 impl Reserve {
     /// Waits until a further connection can be screened, which takes no longer than [`SCREENING`].
     pub(crate) async fn enter(self: &Arc<Self>) -> Option<Place> {
+        // Can't fail: nothing closes it.
+        let permit = Arc::clone(&self.screened).acquire_owned().await.ok()?;
+        if self.screened.available_permits() == 0 {
+            *self.filled_at.lock() = Some(Instant::now());
+        }
         Some(Place {
-            // Can't fail: nothing closes it.
-            permit: Arc::clone(&self.screened).acquire_owned().await.ok()?,
+            permit,
             reserve: Arc::clone(self),
             holder: Holder::Unknown(Instant::now()),
         })
+    }
+
+    /// Places that have just been given up don't count as free, since the kernel's queue may have connections for them.
+    fn is_crowded(&self) -> bool {
+        let is_recent = |at: Instant| at.elapsed() <= 2 * SILENCE_IF_CROWDED;
+        self.screened.available_permits() == 0 || self.filled_at.lock().is_some_and(is_recent)
     }
 }
 
@@ -148,8 +164,8 @@ impl Place {
         loop {
             let is_over = if let Holder::Unknown(since) = self.holder {
                 sleep(SILENCE_IF_CROWDED).await;
-                let is_crowded =
-                    self.reserve.screened.available_permits() == 0 || !files::has_room_for_operators();
+                let is_crowded = self.reserve.is_crowded()
+                    || began.elapsed() >= SILENCE_IF_SHORT && !files::has_room_for_operators();
                 is_crowded || began.elapsed() >= SILENCE || since.elapsed() >= SCREENING
             } else {
                 sleep(OPERATORS_SILENCE).await;
@@ -221,6 +237,16 @@ mod tests {
         let mut polling = reserve.enter().await.expect("there is room");
         sleep(SCREENING).await;
         assert_eq!(screen(&mut polling, &["INFO"]), (0, Screened::Refused));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_full_queue_of_silent_connections_passes_within_two_seconds() {
+        let (reserve, began) = (Arc::new(Reserve::default()), Instant::now());
+        for _ in 0..quorate_base::limits::LISTEN_BACKLOG {
+            let place = reserve.enter().await.expect("it gets a place");
+            tokio::spawn(async move { place.expire().await });
+        }
+        assert!(began.elapsed() < Duration::from_secs(2), "{:?}", began.elapsed());
     }
 
     #[tokio::test(start_paused = true)]
