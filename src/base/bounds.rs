@@ -230,7 +230,15 @@ bounds! {
     // ── Connections
     /// Commands that a session reads from its socket at once.
     BURST_COMMANDS_MAX = 1024, tiny 2..=5, by Swarm;
-    /// Large commands that a node receives at the same time, all together. Further clients have to wait.
+    /// Small commands that run at a time for each of a node's threads. Further ones wait for their admission.
+    ADMITTED_COMMANDS_MAX = 4096, tiny 1..=4, by Test("each_kind_of_work_waits_only_for_its_own");
+    /// The same for large values, and again for long pipelines and transactions. Each command and each KiB counts as one.
+    ADMITTED_BULK_MAX = 8192, tiny 128..=256, by Test("each_kind_of_work_waits_only_for_its_own");
+    /// The same for slow scripts, by the time of their last runs.
+    ADMITTED_SCRIPT_MICROS_MAX = 100_000, tiny 1000..=2000, by Test("each_kind_of_work_waits_only_for_its_own");
+    /// Connections of a node that wait for turns on the same disputed key at its leader.
+    ADMITTED_TURNS_MAX = 16, tiny 1..=2, by Test("each_kind_of_work_waits_only_for_its_own");
+    /// Large commands that a node has received, or is receiving, and has not answered. Further ones wait in their sockets.
     LARGE_COMMANDS_BYTES_MAX = 2 * COMMAND_BYTES_MAX, tiny COMMAND_BYTES_MAX..=COMMAND_BYTES_MAX, by Test("commands_wait_for_room");
     /// Large `MULTI` queues of a node, all together.
     LARGE_QUEUES_BYTES_MAX = 512 << 20, tiny 2 << 20..=4 << 20, by Test("queues_share_their_room_and_give_it_back");

@@ -35,6 +35,8 @@ pub const COMMAND_NAMES_MAX: usize = 1024;
 pub const COMMAND_BYTES_MAX: usize = 72 << 20;
 /// A command or `MULTI` queue above this size counts as large.
 pub const LARGE_BYTES: usize = 1 << 20;
+/// The rest of a command above this size is read only when the node has memory for it.
+pub const TICKETED_BYTES: usize = 64 << 10;
 /// An inline command.
 pub const INLINE_BYTES_MAX: usize = 64 << 10;
 /// A memcached command line that asks for many keys.

@@ -411,6 +411,12 @@ with_faults_of_transactions! {
     ArrivalsUncounted "arrivals-uncounted" "P31" Growth;
     /// A node without a zone counts as outside of every zone.
     UnplacedNodesSurvive "unplaced-nodes-survive" "P30" Growth;
+    /// A node admits all work at once.
+    AllWorkAdmitted "all-work-admitted" "P32" Nodes;
+    /// The oldest request is admitted first, although its client is about to give up.
+    OldestAdmittedFirst "oldest-admitted-first" "P32" Nodes;
+    /// While clients give up, only the newest requests are admitted.
+    OldestNeverAdmitted "oldest-never-admitted" "P32" Nodes;
     /// A node may be stopped although its groups then need one that isn't fit.
     UnfitNodesCount "unfit-nodes-count" "P30" Nodes;
     /// A node may be stopped although it relays a link that a quorum needs.

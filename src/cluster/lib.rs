@@ -104,7 +104,7 @@ pub use data_plane::sketch::{KeySketch, KeyUses};
 pub use data_plane::tracking::{
     Inbox, Invalidations, PendingInvalidations, Tracking, TrackingClient, TrackingOptions,
 };
-pub use health::{ArchiveStatus, Cause, DiskStatus, MemoryStatus, Report, SickStatus, Sickness};
+pub use health::{ArchiveStatus, Cause, DiskStatus, MemoryStatus, Overload, Report, SickStatus, Sickness};
 pub use node::Node;
 pub use quorate_txn::{ClientsNumber, Execution, Outcome, Sending, Transaction};
 pub use rpc::absences::{Absence, Halt};

@@ -10,8 +10,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::access::doors::Doors;
+use crate::connections::admission::Admission;
 use crate::connections::alarms::Alarms;
 use crate::connections::clients::Clients;
+use crate::connections::hang_up::HangUp;
 use crate::connections::large::Large;
 use crate::connections::loans::Loans;
 use crate::connections::output::Outputs;
@@ -26,7 +28,7 @@ use crate::observe::slowlog::Slowlog;
 use crate::observe::stats::Stats;
 use quorate_base::bounds::NODE_READ_AHEAD_PARTS_MAX;
 use quorate_base::{Millis, NodeId};
-use quorate_cluster::ClientPause;
+use quorate_cluster::{ClientPause, Node};
 use quorate_host::tls::Credentials;
 use quorate_machine::SlotSet;
 
@@ -46,10 +48,11 @@ pub(crate) struct Shared {
     pub monitors: Monitors,
     pub alive: Alive,
     pub pause: Pause,
+    pub admission: Admission,
     pub large: Large,
     /// Limits what connections read ahead while their requests wait.
-    pub read_ahead: Arc<tokio::sync::Semaphore>,
-    pub alarms: Arc<Alarms>,
+    read_ahead: Arc<tokio::sync::Semaphore>,
+    alarms: Arc<Alarms>,
     pub outputs: Arc<Outputs>,
     pub loans: Arc<Loans>,
     pub clients: Clients,
@@ -138,7 +141,7 @@ impl Shared {
     }
 
     #[must_use]
-    pub(crate) fn new(node: NodeId, started_at: Millis) -> Shared {
+    pub(crate) fn new(node: NodeId, threads: usize, started_at: Millis) -> Shared {
         Shared {
             connections: AtomicUsize::new(0),
             started: Instant::now(),
@@ -153,6 +156,7 @@ impl Shared {
             monitors: Monitors::default(),
             alive: Alive::default(),
             pause: Pause::default(),
+            admission: Admission::new(threads),
             large: Large::default(),
             read_ahead: Arc::new(tokio::sync::Semaphore::new(NODE_READ_AHEAD_PARTS_MAX.get())),
             alarms: Arc::default(),
@@ -179,6 +183,22 @@ impl Shared {
             waiting: self.clients.waiting(),
             uptime_s: self.started.elapsed().as_secs(),
         }
+    }
+
+    /// What watches a new connection while its requests run.
+    #[must_use]
+    pub(crate) fn hang_up(&self, node: &Node) -> HangUp {
+        HangUp::new(
+            node.clone(),
+            Arc::clone(&self.read_ahead),
+            Arc::clone(&self.alarms),
+        )
+    }
+
+    /// Memory that is reserved for large requests and transactions.
+    #[must_use]
+    pub(crate) fn request_bytes(&self) -> usize {
+        self.admission.bytes() + self.large.bytes()
     }
 
     #[must_use]

@@ -24,6 +24,7 @@ mod requests;
 mod routes;
 mod session;
 mod unsettled;
+mod uploads;
 mod watch;
 
 use std::io;
@@ -45,6 +46,7 @@ use nodes::Nodes;
 use place::Dialler;
 use quorate_host::{Duplex, Network};
 use unsettled::Unsettled;
+use uploads::Backlog;
 
 /// Time for all connections to end when the proxy stops. Service managers wait for 30 s.
 const STOPPING: Duration = Duration::from_secs(25);
@@ -76,6 +78,7 @@ struct Shared {
     nodes: Nodes,
     unsettled: Unsettled,
     visitors: Visitors,
+    backlog: Backlog,
     metrics: Metrics,
     deadline: Duration,
     connections_max: usize,
@@ -131,6 +134,7 @@ impl Proxy {
                 options.zone,
             ),
             visitors: Visitors::default(),
+            backlog: Backlog::default(),
             unsettled: Unsettled::default(),
             metrics: Metrics::default(),
             deadline: options.deadline,

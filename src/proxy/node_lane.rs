@@ -16,6 +16,16 @@ pub(crate) const SILENCE: Duration = Duration::from_secs(3);
 /// Before each attempt but the first after a failure.
 pub(crate) const PAUSE: Duration = Duration::from_millis(100);
 
+/// Where a session is in the admission queue of a lane's node.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Queued {
+    No,
+    /// After `WAIT`: no step is opened.
+    Waits,
+    /// After `GO`: the next step belongs on this lane.
+    IsAdmitted,
+}
+
 pub(crate) struct NodeLane {
     lane: Lane,
     pub seat: Seat,
@@ -25,6 +35,7 @@ pub(crate) struct NodeLane {
     pub output: Buffer,
     pub outlook: Outlook,
     pub knows: Knows,
+    pub queued: Queued,
     /// The node's id, once it has told that, and whether the step after its last `DONE` may go to a guest.
     pub node: Option<u64>,
     pub may_roam: bool,
@@ -42,6 +53,7 @@ impl NodeLane {
             output: Buffer::default(),
             outlook: Outlook::default(),
             knows: Knows::Nothing,
+            queued: Queued::No,
             node: None,
             may_roam: false,
             used_at: Instant::now(),

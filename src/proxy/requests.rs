@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
 
+use quorate_base::limits::TICKETED_BYTES;
 use quorate_base::resp::RequestReader;
 use quorate_base::slot::slot_of_name;
 use quorate_machine::commands::{self, Begin, Find, Spec};
@@ -11,6 +12,9 @@ use quorate_machine::key_table::key_hash;
 
 /// The first requests are within so many bytes.
 const LOOKED_AT_BYTES: usize = 64 << 10;
+
+/// See [`begins_large`].
+const OPENING_WORDS: usize = 8;
 
 /// See [`Hint::is_light`].
 const LIGHT_BYTES: usize = 1 << 10;
@@ -118,6 +122,23 @@ fn after_request(mut bytes: &[u8]) -> Option<&[u8]> {
         next_word(&mut bytes)?;
     }
     Some(bytes)
+}
+
+/// Whether an argument of more than [`TICKETED_BYTES`] comes after a few small ones.
+pub(crate) fn begins_large(mut bytes: &[u8]) -> bool {
+    for _ in 0..OPENING_WORDS {
+        let length = bytes.strip_prefix(b"$").and_then(|line| {
+            let digits = line[..line.len().min(16)].split(|&byte| byte == b'\r').next()?;
+            std::str::from_utf8(digits).ok()?.parse::<usize>().ok()
+        });
+        if length.is_some_and(|length| length > TICKETED_BYTES) {
+            return true;
+        }
+        if next_word(&mut bytes).is_none() {
+            break;
+        }
+    }
+    false
 }
 
 impl Hint {
@@ -254,6 +275,14 @@ mod tests {
             );
             assert!((0..end).all(|end| Hint::of(&bytes[..end]).is_none()), "{text}");
         }
+    }
+
+    #[test]
+    fn a_large_request_is_recognised_by_its_first_bytes() {
+        let set = |bytes: usize| format!("*1\r\n$5\r\nMULTI\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\nxx");
+        let begins = |bytes| begins_large(set(bytes).as_bytes());
+        assert_eq!([TICKETED_BYTES, TICKETED_BYTES + 1].map(begins), [false, true]);
+        assert!(!begins_large(b"SET k $100000\r\n"));
     }
 
     #[test]

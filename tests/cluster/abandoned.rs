@@ -10,7 +10,7 @@ use test_support::wait::eventually;
 use test_support::wire::{Client, Reply, encode};
 
 /// Three nodes, and the address of the first for memcached clients.
-fn start() -> (Nodes, SocketAddr) {
+pub fn start() -> (Nodes, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let line = format!("memcached = \"{address}\"");
     let nodes = Nodes::start(|text| text.replacen("# memcached = \"127.0.0.1:7301\"", &line, 1));

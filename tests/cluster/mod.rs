@@ -54,6 +54,7 @@ mod majority_lost;
 mod many_keys;
 mod memory;
 mod next_start;
+mod overload;
 mod own_writes;
 mod paused;
 mod power_loss;

@@ -59,6 +59,11 @@ hunts! {
         swaps_hide_elements: 0, "a blocked client is overtaken";
         pushes_replace_elements: 0, "a blocked client is overtaken";
     }
+    OF_OVERLOAD {
+        all_work_admitted: 0, "overload outlasts" | "overload stops the cluster";
+        oldest_admitted_first: 0, "overload outlasts" | "overload stops the cluster";
+        oldest_never_admitted: 0, "overload starves a patient client";
+    }
     OF_BUSY_KEYS {
         reads_claim_nothing: 0, "a read starves";
     }

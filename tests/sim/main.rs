@@ -60,6 +60,7 @@ mod net;
 mod observers;
 mod once;
 mod orchestrator;
+mod overload;
 mod pauses;
 mod pipelines;
 mod process;

@@ -49,6 +49,8 @@ pub struct Profile {
     pub detours: bool,
     /// Whether scripts and interactive transactions prevail, and gateways without a replica copy hardly any value (`swarm.rs`).
     pub remote_values: bool,
+    /// Whether a node admits only one request of each kind at a time (`overload.rs`).
+    pub narrow_gates: bool,
     pub scenario: Scenario,
 }
 
@@ -72,6 +74,8 @@ pub enum Scenario {
     Simultaneous,
     /// Some of the keys of a read are always locked (`busy.rs`).
     Busy,
+    /// Clients that time out and retry ask for too much (`overload.rs`).
+    Overload { is_proxied: bool },
     /// Scripts of all nodes use the same keys, beside short faults (`crowding.rs`).
     Crowding,
     /// Clients send only pipelines, while nodes reach some shards late or not at all (`pipelines.rs`).
@@ -203,6 +207,7 @@ impl Profile {
             feed: false,
             detours: false,
             remote_values: false,
+            narrow_gates: false,
             scenario: match rng.random_range(0..16) {
                 0 | 1 => Scenario::Usurped,
                 2 => Scenario::Amnesia,

@@ -24,7 +24,7 @@ use crate::net::{Flow, PausedPeers, SimNetwork};
 use crate::profile::{Profile, Scenario};
 use crate::world::{World, gateways};
 
-const HOST: &str = "proxy";
+pub const HOST: &str = "proxy";
 const COUNTERS: u64 = 5;
 /// There are no faults at first.
 const QUIET: Duration = Duration::from_secs(4);
@@ -254,10 +254,10 @@ async fn disturb_links(machine: Machine, links: PausedPeers, mut rng: SmallRng) 
     }
 }
 
-async fn run_machine(stop: Rc<Cell<bool>>, history: Shared, mut rng: SmallRng) {
-    let links = PausedPeers::default();
+/// A proxy with the given number of links to each node.
+pub async fn bind_proxy(paused_peers: PausedPeers, links: usize, connections_max: usize) -> Proxy {
     let network = SimNetwork {
-        paused_peers: links.clone(),
+        paused_peers,
         fragment_bytes: 1 << 10,
         detours: false,
         is_exposed: false,
@@ -267,13 +267,18 @@ async fn run_machine(stop: Rc<Cell<bool>>, history: Shared, mut rng: SmallRng) {
         metrics: None,
         nodes: gateways().iter().map(ToString::to_string).collect(),
         network: Arc::new(network),
-        links: rng.random_range(1..=2),
+        links,
         zone: None,
         deadline: Duration::from_secs(120),
-        connections_max: 100,
+        connections_max,
         buffers_max: 1 << 30,
     };
-    let proxy = Proxy::bind(options).await.expect("it needs no port");
+    Proxy::bind(options).await.expect("it needs no port")
+}
+
+async fn run_machine(stop: Rc<Cell<bool>>, history: Shared, mut rng: SmallRng) {
+    let links = PausedPeers::default();
+    let proxy = bind_proxy(links.clone(), rng.random_range(1..=2), 100).await;
     let (adopt, routed) = (Rc::new(proxy.adopter()), proxy.routed_steps());
     let machine = Machine { adopt, stop, history };
     let mut applications = vec![

@@ -291,6 +291,16 @@ series! {
             "cuts",
         ],
     }
+    OF_OVERLOAD: overload_slows_a_cluster_down_and_never_stops_it {
+        seeds: 2,
+        draw: Profile::draw_overload,
+        events: ["overloads survived"],
+    }
+    OF_QUEUED_STEPS: steps_run_once_although_they_wait_for_their_admission {
+        seeds: 4,
+        draw: Profile::draw_queued_steps,
+        events: ["ADMITTED_COMMANDS_MAX"],
+    }
     OF_BUSY_KEYS: busy_keys_stay_readable {
         seeds: 2,
         draw: Profile::draw_busy,

@@ -14,7 +14,10 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::try_join_all;
 use quorate::base::GroupId;
-use quorate::base::bounds::{Bound, CAPTURED_BYTES_MAX, COPIED_VALUE_BYTES_MAX, SESSION_IDLE_MS};
+use quorate::base::bounds::{
+    ADMITTED_BULK_MAX, ADMITTED_COMMANDS_MAX, Bound, CAPTURED_BYTES_MAX, COPIED_VALUE_BYTES_MAX,
+    SESSION_IDLE_MS,
+};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use test_support::bounds::{self, Tiny};
@@ -53,6 +56,9 @@ impl Profile {
     pub fn tiny_bounds(&self, seed: u64) -> Tiny {
         if self.remote_values {
             return vec![(&COPIED_VALUE_BYTES_MAX, [0, 3, 16][seed as usize % 3])];
+        }
+        if self.narrow_gates {
+            return vec![(&ADMITTED_COMMANDS_MAX, 1), (&ADMITTED_BULK_MAX, 1)];
         }
         if !matches!(self.scenario, Scenario::Swarm { is_aged: true, .. }) {
             return Tiny::new();

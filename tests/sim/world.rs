@@ -227,6 +227,7 @@ impl World<'_> {
             Scenario::Rounds(feature) => self.count_rounds(feature),
             Scenario::Contention(mixture) => self.have_keys_contended(mixture),
             Scenario::Simultaneous => self.use_keys_as_they_expire(),
+            Scenario::Overload { is_proxied } => self.have_clients_overload(is_proxied),
             Scenario::Busy => self.read_busy_keys(),
             Scenario::Skewed(ms) => self.set_ttls_beside_a_wrong_clock(ms),
             Scenario::Abandoned(outage) => self.have_clients_give_up(outage),

@@ -17,6 +17,9 @@ const STICKY_RUNS: u32 = 200;
 /// What a command other than a script takes, if its values are small.
 const COMMAND: Duration = Duration::from_micros(10);
 
+/// What a script is expected to take before its first run.
+const FIRST_RUN: Duration = Duration::from_micros(300);
+
 /// What a run of some commands was like, or is expected to be like.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ScriptProfile {
@@ -58,6 +61,8 @@ pub(crate) struct ScriptProfiles {
 struct RecentRuns {
     /// `None` if it has only run at other nodes.
     last: Option<ScriptProfile>,
+    /// What it has lately taken, here or at the node that it was forwarded to.
+    takes: Duration,
     /// For how many runs it still counts as heavy, and as writing.
     heavy: u32,
     writing: u32,
@@ -122,15 +127,26 @@ impl ScriptProfiles {
         };
         self.change(commands, |known| {
             let takes = each.max(known.last.map_or(Duration::ZERO, |last| last.takes / 2));
-            known.last = Some(ScriptProfile { takes, ..run });
+            (known.last, known.takes) = (Some(ScriptProfile { takes, ..run }), takes);
             (known.heavy, known.writing) =
                 (after(known.heavy, run.is_heavy), after(known.writing, run.writes));
         });
     }
 
-    /// Records that the scripts among these commands have lately only read at another node.
-    pub(crate) fn note_read(&self, commands: &[Command]) {
-        self.change(commands, |known| known.writing = 0);
+    /// Records what the scripts among these commands have lately taken at another node, and whether they have only read there.
+    pub(crate) fn note_forwarded(&self, commands: &[Command], takes: Duration, only_reads: bool) {
+        let each = takes / u32::try_from(commands.len().max(1)).unwrap_or(u32::MAX);
+        self.change(commands, |known| {
+            known.takes = each;
+            if only_reads {
+                known.writing = 0;
+            }
+        });
+    }
+
+    /// What the script with this SHA-1, or the function with this name, is expected to take at whichever node runs it.
+    pub(crate) fn time_of(&self, name: &[u8]) -> Duration {
+        self.by_name.lock().get(name).map_or(FIRST_RUN, |runs| runs.takes)
     }
 
     fn change(&self, commands: &[Command], change: impl Fn(&mut RecentRuns)) {
@@ -142,7 +158,12 @@ impl ScriptProfiles {
                 if SCRIPT_PROFILES_MAX.is_reached(by_name.len()) {
                     by_name.clear();
                 }
-                by_name.insert(name.to_vec(), RecentRuns::default());
+                // As for [`ScriptProfile::UNKNOWN`].
+                let new = RecentRuns {
+                    writing: 1,
+                    ..RecentRuns::default()
+                };
+                by_name.insert(name.to_vec(), new);
             }
             by_name.get_mut(name).into_iter().for_each(&change);
         }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::Severity;
 use super::facts::{Contact, Member, NodeFacts};
-use crate::health::{ArchiveStatus, MemoryStatus, Report, SickStatus};
+use crate::health::{ArchiveStatus, MemoryStatus, Overload, Report, SickStatus};
 use quorate_base::NodeId;
 
 pub(super) const DAY_S: i64 = 86_400;
@@ -45,6 +45,7 @@ pub enum Fault {
     CatchingUp(u64),
     /// It would not start again with its data, as these sentences say.
     WouldNotStart(Vec<String>),
+    Overloaded(Overload),
     /// It lacks committed entries of groups that these nodes lead.
     Lagging(Vec<NodeId>),
     /// Its clock is ahead by so many seconds (negative: behind).
@@ -101,6 +102,7 @@ impl Fault {
             Fault::CatchingUp(_) => ("catching_up", Danger, Behind),
             // Its next crash is the loss of its replicas, and what it acknowledges may be on no disk.
             Fault::WouldNotStart(_) => ("would_not_start", Danger, Unfit),
+            Fault::Overloaded(_) => ("overloaded", Warning, Fit),
             Fault::Lagging(_) => ("lagging", Warning, Behind),
             Fault::ClockOff(_) => ("clock_off", Warning, Fit),
             Fault::Impaired(link) if link.peer.is_some() => ("link_relayed", Warning, Fit),
@@ -202,12 +204,19 @@ fn lag(facts: &NodeFacts, id: NodeId) -> Option<Fault> {
     (!leaders.is_empty()).then_some(Fault::Lagging(leaders))
 }
 
-/// Whether a sickness explains this fault of a node.
+/// Whether a sickness or an overload explains this fault of a node.
 fn is_symptom(facts: &NodeFacts, id: NodeId, fault: &Fault) -> bool {
     let mut all = facts.sick.iter();
     match fault {
         Fault::SlowDisk(_) => all.any(|sick| sick.explains_disk(id)),
-        Fault::SlowLink(peer, _) => all.any(|sick| sick.explains_link(id, *peer)),
+        // A node's work runs on its peers too, and a round trip includes the waits for their threads.
+        Fault::SlowLink(peer, _) => {
+            all.any(|sick| sick.explains_link(id, *peer))
+                || facts
+                    .members
+                    .values()
+                    .any(|member| member.runs() && member.report.overload.is_some())
+        }
         _ => false,
     }
 }
@@ -231,6 +240,7 @@ pub(super) fn of_report(report: &Report) -> Vec<Fault> {
         listed(&report.ignored_passwords).map(Fault::PasswordsIgnored),
         of_certificate(report),
         (unread_mib >= UNREAD_MIB).then_some(Fault::UnreadReplies(unread_mib)),
+        report.overload.clone().map(Fault::Overloaded),
         slow.sync_ms.map(Fault::SlowDisk),
     ];
     let mut faults: Vec<Fault> = single.into_iter().flatten().collect();

@@ -301,6 +301,22 @@ fn what_runs_out_is_named_before_it_does() {
 }
 
 #[test]
+fn an_overload_is_not_blamed_on_the_network() {
+    let mut facts = cluster("---");
+    report(&mut facts, 2).slow.round_trip_ms.insert(3, 150);
+    assert_eq!(verdict(&facts).findings[0].cause, "slow_round_trips");
+    report(&mut facts, 1).overload = Some(crate::health::Overload {
+        by: vec!["slow scripts".into()],
+        waiting: 40,
+        dropped: 9,
+    });
+    assert_eq!(
+        verdict(&facts).in_words(),
+        "Node 1 is overloaded by slow scripts: 40 requests wait, and 9 were dropped because their clients gave up"
+    );
+}
+
+#[test]
 fn groups_without_a_quorum_name_the_nodes_that_they_miss() {
     let mut facts = Facts {
         groups: 9,

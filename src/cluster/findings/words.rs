@@ -1,6 +1,7 @@
 //! Says what is wrong with a node, and what to do. Anybody may read the first, so file names, users and errors go into the second.
 
 use super::faults::Fault;
+use crate::health::Overload;
 use quorate_host::tls::EXPIRED;
 
 /// Most names in a sentence.
@@ -68,6 +69,7 @@ impl Fault {
             Fault::SlowLink(peer, ms) => {
                 format!("The link from {node} to node {peer} is slow: a round trip takes {ms} ms or more")
             }
+            Fault::Overloaded(overload) => overloaded(&upper, overload),
             Fault::UnreadReplies(mib) => format!("Clients of {node} have not read {mib} MiB of replies"),
             Fault::CertificateExpires(count, name) => {
                 format!(
@@ -125,6 +127,9 @@ impl Fault {
             Fault::SlowLink(..) => {
                 "If `ping` between the two machines is just as slow, fix the network. Otherwise check their CPU load."
             }
+            Fault::Overloaded(_) => {
+                "The cluster does as much as it can. `QUORATE CLIENTS` shows who sends the most. Send less, retry less often, or add nodes."
+            }
             Fault::UnreadReplies(_) => "`omem` in that node's `CLIENT LIST` shows which. `CLIENT KILL ID` disconnects one.",
         }
         .into()
@@ -153,6 +158,16 @@ impl Fault {
             _ => self.weight().0,
         };
         Some(label.replace('_', " "))
+    }
+}
+
+fn overloaded(node: &str, Overload { by, waiting, dropped }: &Overload) -> String {
+    let by = listed(by);
+    match dropped {
+        0 => format!("{node} is overloaded by {by}: {waiting} requests wait"),
+        _ => format!(
+            "{node} is overloaded by {by}: {waiting} requests wait, and {dropped} were dropped because their clients gave up"
+        ),
     }
 }
 

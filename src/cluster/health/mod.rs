@@ -31,7 +31,7 @@ use self::dropouts::Dropouts;
 pub(crate) use self::pauses::Pauses;
 use self::peers::Peer;
 pub(crate) use self::peers::{Answering, PulseAnswer};
-pub use self::report::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
+pub use self::report::{ArchiveStatus, DiskStatus, MemoryStatus, Overload, Report};
 pub(crate) use self::sick::Sick;
 pub use self::sick_status::SickStatus;
 pub use self::verdict::{Cause, Sickness};

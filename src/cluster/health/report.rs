@@ -48,9 +48,49 @@ pub struct Report {
     pub slow: Slowness,
     /// Bytes of replies that wait for clients to take them.
     pub unread_replies: u64,
+    /// Peers get it beside the report, whose bytes are those of wire version 20.
+    #[serde(with = "only_in_json")]
+    pub overload: Option<Overload>,
     /// A sentence on each thing that would keep it from starting again with its data.
     pub start_obstacles: Vec<String>,
     pub archive: Option<ArchiveStatus>,
+}
+
+/// A node's clients ask for more than the cluster can do.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Overload {
+    /// The kinds of work, in a few words each.
+    pub by: Vec<String>,
+    /// The connections that wait for their admission.
+    pub waiting: u64,
+    /// Those whose requests were dropped since the overload began, because their clients had given up.
+    pub dropped: u64,
+}
+
+/// Leaves a field out of the binary encoding.
+mod only_in_json {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(super) fn serialize<T: Serialize, S: Serializer>(value: &T, to: S) -> Result<S::Ok, S::Error> {
+        if to.is_human_readable() {
+            value.serialize(to)
+        } else {
+            to.serialize_unit()
+        }
+    }
+
+    pub(super) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
+    where
+        T: Deserialize<'de> + Default,
+        D: Deserializer<'de>,
+    {
+        if from.is_human_readable() {
+            T::deserialize(from)
+        } else {
+            <()>::deserialize(from).map(|()| T::default())
+        }
+    }
 }
 
 /// Memory that keys and values take on a node, and what was removed to limit it.

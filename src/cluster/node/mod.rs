@@ -184,6 +184,18 @@ impl Node {
         self.node_state().leader_watch.lost_for(self.request_timeout())
     }
 
+    /// Whether some groups have no leader, while most others have one.
+    #[must_use]
+    pub fn has_partial_outage(&self) -> bool {
+        !self.node_state().leader_watch.lost_for(Duration::ZERO).is_empty()
+    }
+
+    /// What the script with this SHA-1, or the function with this name, is expected to take.
+    #[must_use]
+    pub fn time_of_script(&self, name: &[u8]) -> Duration {
+        self.parts().computing.profiles.time_of(name)
+    }
+
     /// How many milliseconds this node's clock is ahead of the others (negative: behind). `None` if it is right
     /// enough for the node to lead.
     #[must_use]

@@ -110,7 +110,7 @@ impl NodeState {
     fn known(&self, router: &Router, request: &PeerRequest) -> Option<PeerReply> {
         Some(match request {
             PeerRequest::Release => PeerReply::Release(release(router, self.leader_watch.agreed().get())),
-            PeerRequest::Pulse(asker) => PeerReply::Pulse(Box::new(self.leader_watch.pulse(*asker))),
+            PeerRequest::Pulse(asker) => self.leader_watch.answer(*asker),
             PeerRequest::HostMaster(host, offer) => {
                 PeerReply::HostMaster(self.host_masters.vote(host, *offer))
             }

@@ -78,6 +78,8 @@ pub(crate) struct NodeState {
     pub lagging: Arc<Lagging>,
     /// Bytes of replies that wait for clients to take them.
     pub unread_replies: Arc<AtomicU64>,
+    /// As the gateway has last told.
+    pub overload: Arc<parking_lot::Mutex<Option<crate::health::Overload>>>,
     /// Blocked clients that wait for keys of the shards led here.
     pub blocked_clients: BlockedClients,
     /// Loans whose confirmations may not be logged yet.
@@ -178,6 +180,7 @@ impl NodeState {
             is_stopping: Arc::default(),
             lagging: Arc::default(),
             unread_replies: Arc::default(),
+            overload: Arc::default(),
             blocked_clients: BlockedClients::new(clock),
             deliveries: Deliveries::default(),
             disputes: Arc::default(),

@@ -16,6 +16,7 @@ use super::payloads::{
 };
 use super::remote::{RemoteReply, RemoteRequest};
 use super::visits::{Visit, Visited};
+use crate::health::Overload;
 use crate::settings::Setting;
 use quorate_base::{AttemptId, GroupId, Micros, Millis, NodeId, Reply, RequestId, TxnId};
 use quorate_config::SharedSettings;
@@ -387,6 +388,7 @@ pub enum PeerReply {
         on_their_way: Vec<u64>,
     },
     Remote(Box<RemoteReply>),
+    OverloadedPulse(Box<Pulse>, Overload),
 }
 
 /// As the variants of [`PeerReply`]. A type of its own, so that replies can't be nested.
@@ -499,6 +501,7 @@ pub(crate) struct Envelope<A> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::health::Report;
     use quorate_base::codec;
     use quorate_machine::PartStart;
     use quorate_machine::keyspace::{Blob, Value};
@@ -586,6 +589,21 @@ mod tests {
                 bytes
             );
         }
+    }
+
+    /// Each pulse has a report, so a new field in it would make nodes of 0.4.0 take the others for dead.
+    #[test]
+    fn a_report_keeps_the_bytes_of_wire_version_20() {
+        let report = Report {
+            unread_replies: 7,
+            overload: Some(Overload::default()),
+            start_obstacles: vec!["a".into()],
+            ..Report::default()
+        };
+        let bytes = codec::encode(&report).expect("it can be encoded");
+        assert_eq!(bytes, [&[0; 31][..], &[7, 1, 1, b'a', 0]].concat());
+        let decoded: Report = codec::decode(&bytes).expect("it can be decoded");
+        assert_eq!(decoded.start_obstacles, report.start_obstacles);
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! A job that a gateway forwards to the leader of its keys, and the answer. `executor/batches/forward.rs` has the protocol.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -38,6 +40,8 @@ pub enum Visited {
         sent: Vec<Sent>,
         /// Whether its scripts have lately only read.
         only_reads: bool,
+        /// What they have lately taken, for the gateway's admission.
+        takes: Duration,
         /// The latest `TIME` of the leader.
         time: Micros,
     },

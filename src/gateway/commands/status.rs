@@ -16,7 +16,7 @@ pub(crate) struct Status {
 /// The state of this node.
 #[must_use]
 pub(crate) fn status(node: &Node, shared: &Shared) -> Status {
-    status::note_unread_replies(node, shared.outputs.bytes());
+    status::note_clients(node, shared.outputs.bytes(), shared.admission.overload());
     Status {
         node: status::of_node(node),
         traffic: shared.history.last(),

@@ -16,10 +16,13 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep};
 
+use super::admission::intake::Intake;
+use super::admission::{Pass, Place};
 use super::alarms::{Alarm, Alarms};
+use super::clients::Client;
 use quorate_base::bounds::{NODE_READ_AHEAD_PARTS_MAX, READ_AHEAD_PARTS_MAX};
-use quorate_cluster::Node;
 use quorate_cluster::caller::Caller;
+use quorate_cluster::{Context, Node};
 use quorate_host::Stream;
 
 /// The socket is left alone while requests take less than this. Also the pause between two looks at a request that waits.
@@ -111,8 +114,15 @@ impl HangUp {
         }
     }
 
+    /// Whether the client has given up while a large request waited unread. It may also have hung up at once. But the two look alike, and
+    /// a write that nobody has acknowledged may be lost, while one that overwrites its client's later ones must not run.
+    pub(crate) fn has_left(&mut self, intake: &Intake, stream: &mut Stream, buffer: &mut BytesMut) -> bool {
+        // With more requests behind it, this is a bulk load, which expects all of them to run.
+        intake.unread_for() >= LOOK + GAVE_UP && self.has_ended(stream, buffer, false)
+    }
+
     pub(crate) fn abandon_if_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut) {
-        if self.has_ended(stream, buffer) {
+        if self.has_ended(stream, buffer, true) {
             self.caller.abandon();
         }
     }
@@ -142,9 +152,9 @@ impl HangUp {
     }
 
     /// Whether the end of the stream has arrived.
-    fn has_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut) -> bool {
+    fn has_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut, may_grow: bool) -> bool {
         while !self.caller.has_hung_up()
-            && self.make_room(buffer, true)
+            && self.make_room(buffer, may_grow)
             && self.read(stream, buffer).now_or_never().is_some()
         {}
         self.caller.has_hung_up()
@@ -187,6 +197,21 @@ impl HangUp {
             Ok(0) | Err(_) => self.caller.hang_up(),
         }
     }
+}
+
+/// Waits for the admission of a connection's requests, within [`HangUp::watch`]. `None` if its client gives up or is killed first.
+pub(crate) async fn wait_at(mut place: Place, context: &Context, client: &Client) -> Option<Pass> {
+    let admitted = tokio::select! {
+        biased;
+        () = client.killed() => return None,
+        admitted = context.wait_for(&mut place) => admitted,
+    };
+    match admitted {
+        Some(pass) if context.is_abandoned() => pass.drop_unused(),
+        Some(pass) => return Some(pass),
+        None => place.give_up(),
+    }
+    None
 }
 
 /// Adds parts until there is room behind so many bytes. Returns whether there is.

@@ -1,6 +1,7 @@
-//! What a node keeps of each client connection, whatever its protocol, and the limits for all of them: their number, large commands, output
+//! What a node keeps of each client connection, whatever its protocol, and the limits for all of them: their number, their work, output
 //! buffers, pauses. May import `catalogue`.
 
+pub(crate) mod admission;
 pub(crate) mod alarms;
 pub(crate) mod buffers;
 pub(crate) mod clients;

@@ -14,6 +14,7 @@
 //! May import all modules of the gateway but `session` and `server`.
 
 mod binary;
+mod gathered;
 mod head;
 mod input;
 mod login;

@@ -9,26 +9,27 @@ use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use tokio::time::Instant;
 
+use super::gathered::Burst;
 use super::input::Reader;
-use super::request::{Form, Kind, Request, writing};
+use super::request::{Form, Request, writing};
 use super::stats::{self, Counter, Stats};
 use super::{binary, text};
 use crate::access::accounts::Login;
 use crate::access::doors::Refused;
 use crate::burst::{self, Item, Order, Rest};
+use crate::connections::admission::intake::{Intake, needs_ticket};
+use crate::connections::admission::{Applicant, Ended, Pass, Work};
 use crate::connections::clients::Client;
-use crate::connections::hang_up::HangUp;
-use crate::connections::large::Ticket;
+use crate::connections::hang_up::{HangUp, wait_at};
 use crate::connections::output::{Exchanged, Output};
-use crate::observe::audit::Pending;
 use crate::shared::Shared;
 use quorate_base::Reply;
 use quorate_base::bounds::BURST_COMMANDS_MAX;
-use quorate_base::limits::{BURST_BYTES_MAX, LARGE_BYTES, PIPELINE_REPLIES_BYTES};
+use quorate_base::limits::{BURST_BYTES_MAX, PIPELINE_REPLIES_BYTES};
 use quorate_cluster::{Context, Node, traces};
 use quorate_host::{Stream, elsewhere, requeue};
 use quorate_machine::commands::memcached::{Look, Word};
-use quorate_machine::{Command, Touches, are_long};
+use quorate_machine::{Command, are_long};
 
 /// The usual size of the input buffer.
 const BUFFER_BYTES: usize = 16 << 10;
@@ -44,10 +45,8 @@ pub(crate) struct Session {
     buffer: BytesMut,
     /// The bytes in it that the totals of the client include.
     counted: usize,
-    /// Permission to read large data, while it arrives.
-    ticket: Option<Ticket>,
-    /// Whether `buffer` may have grown for large data.
-    had_ticket: bool,
+    intake: Intake,
+    applicant: Applicant,
     out: Output,
     pub(super) closing: bool,
     context: Context,
@@ -56,46 +55,6 @@ pub(crate) struct Session {
     burst: Burst,
     /// The requests behind them.
     waiting: VecDeque<Request>,
-}
-
-/// Requests that run together.
-#[derive(Default)]
-struct Burst {
-    /// Each with the number of its commands.
-    requests: VecDeque<(Request, usize)>,
-    /// The commands that have not run, and the replies of those before them.
-    items: Vec<Item>,
-    replies: Vec<Reply>,
-    audited: Pending,
-    /// Keys of `mg` commands that run as reads and may turn out to have to write.
-    looked: BTreeSet<Bytes>,
-}
-
-impl Burst {
-    /// Whether the command must run after this burst, because an `mg` of the burst may have to write before it.
-    fn delays(&self, command: &Command) -> bool {
-        if self.looked.is_empty() {
-            return false;
-        }
-        match command.touches() {
-            _ if command.is_write() => true,
-            Touches::Keys(keys) => keys.into_iter().any(|key| self.looked.contains(key)),
-            Touches::Everything | Touches::Shard(_) => true,
-        }
-    }
-}
-
-impl Request {
-    /// The `mg` that runs as a read and may turn out to have to write.
-    fn look(&self) -> Option<&Look> {
-        match &self.form {
-            Form::Meta(meta) => match &meta.kind {
-                Kind::Get(look) => Some(look).filter(|look| !look.writes),
-                _ => None,
-            },
-            _ => None,
-        }
-    }
 }
 
 impl Session {
@@ -117,8 +76,8 @@ impl Session {
             reader: Reader::new(item_max),
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
             counted: 0,
-            ticket: None,
-            had_ticket: false,
+            intake: Intake::default(),
+            applicant: Applicant::default(),
             out,
             closing: false,
             context: Context::default(),
@@ -149,11 +108,7 @@ impl Session {
     }
 
     async fn serve_on(mut self, stream: &mut Stream) -> io::Result<()> {
-        let mut hang_up = HangUp::new(
-            self.node.clone(),
-            Arc::clone(&self.shared.read_ahead),
-            Arc::clone(&self.shared.alarms),
-        );
+        let mut hang_up = self.shared.hang_up(&self.node);
         self.context = Context::of(hang_up.caller.clone());
         loop {
             // Checked in each round: a client that never stops sending would never get to the wait for signals in `read`.
@@ -165,6 +120,10 @@ impl Session {
             self.counted = self.buffer.len();
             let mut has_none = self.waiting.is_empty();
             let mut buffer = std::mem::take(&mut self.buffer);
+            let Some(pass) = self.await_admission(stream, &mut buffer, &mut hang_up).await else {
+                self.intake.drop_unused();
+                return self.out.end(stream).await;
+            };
             if self
                 .waiting
                 .iter()
@@ -177,6 +136,7 @@ impl Session {
                     .watch(stream, &mut buffer, Instant::now(), pin!(self.run()))
                     .await;
             }
+            self.end_admission(pass);
             while !self.burst.requests.is_empty() {
                 self.write(stream).await?;
                 hang_up
@@ -205,6 +165,44 @@ impl Session {
         }
     }
 
+    /// Returns when the waiting requests may run, with their pass if they need one. `None` if the client has given up.
+    async fn await_admission(
+        &mut self,
+        stream: &mut Stream,
+        buffer: &mut BytesMut,
+        hang_up: &mut HangUp,
+    ) -> Option<Option<Pass>> {
+        if hang_up.has_left(&self.intake, stream, buffer) {
+            return None;
+        }
+        let commands = || self.waiting.iter().flat_map(|request| &request.commands);
+        let work = Work {
+            commands: commands().count(),
+            bytes: commands().map(Command::weight).sum(),
+            ..Work::default()
+        };
+        let now = Instant::now();
+        match self.shared.admission.enter(&work, &mut self.applicant, now) {
+            Ok(pass) => Some(pass),
+            Err(place) => {
+                let waiting = Box::pin(wait_at(place, &self.context, &self.client));
+                Box::pin(hang_up.watch(stream, buffer, now, waiting))
+                    .await
+                    .map(Some)
+            }
+        }
+    }
+
+    fn end_admission(&mut self, pass: Option<Pass>) {
+        self.intake.release();
+        let ended = Ended {
+            reply_bytes: self.out.unwritten(),
+            is_abandoned: self.context.is_abandoned(),
+            is_in_transaction: false,
+        };
+        self.shared.admission.end(pass, &mut self.applicant, ended);
+    }
+
     /// Takes complete requests from the buffer, up to the limits of a burst.
     fn take(&mut self) {
         let mut all = VecDeque::new();
@@ -222,8 +220,7 @@ impl Session {
             }
         }
         if !all.is_empty() {
-            // The ticket was for the first of these requests. An unfinished one after them needs another.
-            self.had_ticket |= self.ticket.take().is_some();
+            self.intake.note_arrival();
         }
         self.shared.stats.commands.add(all.len());
         self.waiting = all;
@@ -416,13 +413,9 @@ impl Session {
     /// Reads more input. Returns `false` when the connection has to end.
     async fn read(&mut self, stream: &mut Stream) -> io::Result<bool> {
         let wanted = self.reader.unfinished();
-        if wanted > LARGE_BYTES {
-            if self.ticket.is_none() {
-                self.ticket = self.shared.large.ticket(wanted).await;
-            }
-            // A large value comes without a pause, and heartbeats need this thread, too.
-            tokio::task::yield_now().await;
-        } else if std::mem::take(&mut self.had_ticket) {
+        if needs_ticket(wanted) {
+            Box::pin(self.intake.reserve(&self.shared.admission, wanted, wanted)).await;
+        } else if std::mem::take(&mut self.intake.has_grown) {
             // Replaces the buffer that has grown for large data.
             let mut usual = BytesMut::with_capacity(BUFFER_BYTES.max(self.buffer.len()));
             usual.extend_from_slice(&self.buffer);
@@ -431,7 +424,7 @@ impl Session {
         self.buffer.reserve(self.reader.missing(&self.buffer).max(1));
         self.client.buffers.note_requests(&self.buffer, wanted);
         let exchange = self.out.exchange(stream, Some(&mut self.buffer));
-        let reading = Ticket::hold(self.ticket.as_ref(), exchange);
+        let reading = self.intake.attend(exchange);
         self.client.note_listening(true);
         let read = tokio::select! {
             biased;

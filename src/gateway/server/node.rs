@@ -230,7 +230,7 @@ async fn run(
         .map_err(|e| ServerError::Fatal(e.to_string()))?
         .clone();
     let users = Configured::read(&config.access).map_err(ServerError::Access)?;
-    let shared = Arc::new(Shared::new(id, (env.clock)()));
+    let shared = Arc::new(Shared::new(id, config.threads_of(id), (env.clock)()));
     let members = Arc::new(Members::new(users.clone(), config.access.protected_mode));
     let (env, ports, peers) = listen(env, &config, &section, &shared, Arc::clone(&members)).await?;
     let network = Arc::clone(&env.network);
@@ -343,7 +343,8 @@ async fn look_after(node: Node, shared: Arc<Shared>) {
             .history
             .sample(&shared.stats, &shared.connections, node.memory_used(), node.now());
         shared.pause.end_if_over();
-        status::note_unread_replies(&node, shared.outputs.bytes());
+        shared.admission.note_outage(node.has_partial_outage());
+        status::note_clients(&node, shared.outputs.bytes(), shared.admission.overload());
         let (sync, commit) = status::take_longest(&node);
         if let Some(millis) = node.settings().latency_monitor_threshold() {
             let threshold = Duration::from_millis(millis);

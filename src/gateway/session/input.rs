@@ -7,8 +7,8 @@ use futures::FutureExt;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::read_ahead::ReadAhead;
+use crate::connections::admission::intake::Intake;
 use crate::connections::clients::Client;
-use crate::connections::large::Ticket;
 use quorate_base::bounds::BURST_COMMANDS_MAX;
 use quorate_base::limits::BURST_BYTES_MAX;
 use quorate_base::resp::RequestReader;
@@ -26,8 +26,7 @@ const REQUESTS_KEPT: usize = 32;
 pub(super) struct Input {
     pub reader: RequestReader,
     pub buffer: BytesMut,
-    pub ticket: Option<Ticket>,
-    pub had_ticket: bool,
+    pub intake: Intake,
     pub read_ahead: ReadAhead,
     /// Space for the next read, by the size of the last ones.
     room: usize,
@@ -42,8 +41,7 @@ impl Input {
         Input {
             reader: RequestReader::default(),
             buffer: BytesMut::with_capacity(BUFFER_BYTES),
-            ticket: None,
-            had_ticket: false,
+            intake: Intake::default(),
             read_ahead: ReadAhead::default(),
             room: 0,
             is_flooded: false,
@@ -69,7 +67,7 @@ impl Input {
 
     /// Whether no large request has begun or has just ended. Those are read only with a ticket.
     pub(crate) fn is_small(&self) -> bool {
-        !self.had_ticket && self.reader.unfinished() + self.buffer.len() < BUFFER_BYTES
+        !self.intake.has_grown && self.reader.unfinished() + self.buffer.len() < BUFFER_BYTES
     }
 
     pub(crate) fn note_read(&mut self, bytes: usize) {
@@ -83,10 +81,15 @@ impl Input {
         self.buffer = usual;
     }
 
-    /// After a read of `last` bytes, reads what else has arrived, without waiting. Returns the number of bytes.
-    pub(crate) fn read_rest(&mut self, stream: &mut (impl AsyncRead + Unpin), last: usize) -> usize {
+    /// After a read of `last` bytes, reads what else has arrived, unless the node `is_backed_up`. Doesn't wait. Returns the number of bytes.
+    pub(crate) fn read_rest(
+        &mut self,
+        stream: &mut (impl AsyncRead + Unpin),
+        last: usize,
+        is_backed_up: impl FnOnce() -> bool,
+    ) -> usize {
         let before = self.buffer.len();
-        if last < BUFFER_BYTES / 2 || before >= FLOOD_BYTES {
+        if last < BUFFER_BYTES / 2 || before >= FLOOD_BYTES || is_backed_up() {
             return 0;
         }
         while self.buffer.len() < FLOOD_BYTES {
@@ -132,8 +135,7 @@ impl Input {
             }
         }
         if !requests.is_empty() {
-            // The ticket was for the first of these requests. If another large one has begun behind it, that needs its own.
-            self.had_ticket |= self.ticket.take().is_some();
+            self.intake.note_arrival();
         }
         None
     }
@@ -153,7 +155,7 @@ mod tests {
             let read = stream.read_buf(&mut input.buffer).now_or_never();
             let read = read.expect("it is there").expect("it can be read");
             input.note_read(read);
-            input.read_rest(&mut stream, read);
+            input.read_rest(&mut stream, read, || false);
             let mut requests = VecDeque::new();
             assert_eq!(input.take(&mut requests), None);
             rounds.push(requests.len());

@@ -50,6 +50,7 @@ mod subscriptions;
 mod tracking;
 mod transaction;
 mod waiting;
+mod work;
 
 pub(crate) use handlers::run_for_script;
 pub(crate) use requests::Session;

@@ -184,6 +184,11 @@ impl Multi {
         self.bytes + self.queue.len() * TXN_COMMAND_BYTES
     }
 
+    /// The size of the queued commands.
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     /// Where the queued commands are counted.
     pub(super) fn places(&self) -> Vec<Option<StatsSlot>> {
         self.queue

@@ -24,6 +24,7 @@ use crate::burst::{self, Burst, Order};
 use crate::catalogue::errors;
 use crate::catalogue::table::{self, GatewayCommand};
 use crate::commands::{cluster, scripts};
+use crate::connections::admission::{Applicant, Ended, Pass};
 use crate::connections::clients::Client;
 use crate::connections::output::Output;
 use crate::connections::reserve::Place;
@@ -49,6 +50,7 @@ pub(crate) struct Session {
     pub(super) subscriptions: Subscriptions,
     pub(super) tracker: Tracker,
     pub(super) replies: Replies,
+    pub(super) applicant: Applicant,
     pub(super) books: Bookkeeper,
     /// Shards that this connection has written to, for `WAIT`.
     pub(super) wrote: BTreeSet<u16>,
@@ -95,6 +97,7 @@ impl Session {
             context: Context::default(),
             transaction: Transaction::default(),
             replies: Replies::new(out),
+            applicant: Applicant::default(),
             wrote: BTreeSet::new(),
             order: Order::default(),
             refused_state: RefusedState::default(),
@@ -136,6 +139,16 @@ impl Session {
             seen.database = self.state.database;
             seen.account = Arc::clone(&self.state.login.account);
         });
+    }
+
+    /// As [`Admission::end`](crate::connections::admission::Admission::end).
+    pub(super) fn end_pass(&mut self, pass: Option<Pass>) -> Option<Pass> {
+        let ended = Ended {
+            reply_bytes: self.replies.out.unwritten(),
+            is_abandoned: self.context.is_abandoned(),
+            is_in_transaction: self.transaction.has_begun() || self.transaction.has_watched(),
+        };
+        self.shared.admission.end(pass, &mut self.applicant, ended)
     }
 
     pub(super) fn only_listens(&self) -> bool {

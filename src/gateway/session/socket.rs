@@ -12,7 +12,6 @@
 use std::collections::VecDeque;
 use std::io;
 use std::pin::pin;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -26,16 +25,20 @@ use super::requests::Session;
 use super::screening;
 use super::subscriptions::WRITE_BYTES;
 use crate::burst::Rest;
-use crate::connections::hang_up::HangUp;
-use crate::connections::large::{STALLED, Ticket};
+use crate::connections::admission::Pass;
+use crate::connections::admission::intake::{STALLED, needs_ticket};
+use crate::connections::hang_up::{HangUp, wait_at};
 use crate::connections::output::Exchanged;
 use crate::connections::signal::Signal;
 use quorate_base::Reply;
-use quorate_base::limits::{LARGE_BYTES, LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
+use quorate_base::limits::{LONG_WORK_ITEMS, PIPELINE_REPLIES_BYTES};
 use quorate_cluster::{Context, Message};
 use quorate_host::{Stream, elsewhere, requeue};
 
 pub(super) type Requests = VecDeque<Vec<Bytes>>;
+
+/// The client has given up before its requests were admitted.
+struct Gone;
 
 /// Why no further requests are run for now.
 pub(crate) enum Stop {
@@ -52,11 +55,7 @@ impl Session {
     /// Errors of the socket.
     pub(crate) async fn serve(mut self, mut stream: Stream) -> io::Result<Option<Stream>> {
         let (mut input, mut requests) = (Input::new(), VecDeque::new());
-        let mut hang_up = HangUp::new(
-            self.node.clone(),
-            Arc::clone(&self.shared.read_ahead),
-            Arc::clone(&self.shared.alarms),
-        );
+        let mut hang_up = self.shared.hang_up(&self.node);
         self.context = Context::of(hang_up.caller.clone());
         loop {
             let mut failed = input.take_for(&self.client, &mut requests);
@@ -69,10 +68,15 @@ impl Session {
                 return self.replies.out.end(&mut stream).await.map(|()| None);
             }
             let (mut has_none, began) = (requests.is_empty(), Instant::now());
-            let mut now = Some(began);
+            let (mut now, mut pass) = (Some(began), None);
             while !requests.is_empty() && !self.replies.is_closing() {
-                let now = now.take().unwrap_or_else(Instant::now);
-                let stop = if input.had_ticket || self.takes_long(&requests) {
+                let mut now = now.take().unwrap_or_else(Instant::now);
+                let admitted = self.await_pass(&requests, &mut now, &mut stream, &mut input, &mut hang_up);
+                let Ok(admitted) = admitted.await else {
+                    input.intake.drop_unused();
+                    return self.replies.out.end(&mut stream).await.map(|()| None);
+                };
+                let stop = if input.intake.has_large() || self.takes_long(&requests) {
                     let stop;
                     let work = self.run_elsewhere(requests);
                     (self, requests, stop) = hang_up.watch(&mut stream, &mut input.buffer, now, work).await;
@@ -81,6 +85,7 @@ impl Session {
                     let work = pin!(self.run(&mut requests, now));
                     hang_up.watch(&mut stream, &mut input.buffer, now, work).await
                 };
+                pass = self.end_run(admitted, stop.is_some(), &mut input);
                 let is_ordinary = stop.is_none() && self.unfinished.is_none();
                 if !is_ordinary
                     && !Box::pin(self.go_on(stop, requests.is_empty(), &mut stream, &mut input, &mut hang_up))
@@ -106,6 +111,7 @@ impl Session {
                 input.read_ahead.end(|| began.elapsed(), is_followed);
                 requeue().await;
             }
+            drop(pass);
             self.write(&mut stream).await?;
             // The buffer may have complete requests beyond the size of a burst. Waiting for the socket would stall them.
             let needs_more = has_none || input.buffer.is_empty();
@@ -114,6 +120,43 @@ impl Session {
             }
             requeue().await;
         }
+    }
+
+    /// Returns when these requests may run. If they have had to wait, `now` is renewed.
+    async fn await_pass(
+        &mut self,
+        requests: &Requests,
+        now: &mut Instant,
+        stream: &mut Stream,
+        input: &mut Input,
+        hang_up: &mut HangUp,
+    ) -> Result<Option<Pass>, Gone> {
+        if hang_up.has_left(&input.intake, stream, &mut input.buffer) {
+            return Err(Gone);
+        }
+        let place = match self
+            .shared
+            .admission
+            .enter(&self.work_of(requests), &mut self.applicant, *now)
+        {
+            Ok(pass) => return Ok(pass),
+            Err(place) => place,
+        };
+        let waiting = Box::pin(wait_at(place, &self.context, &self.client));
+        let pass = Box::pin(hang_up.watch(stream, &mut input.buffer, *now, waiting)).await;
+        *now = Instant::now();
+        pass.map(Some).ok_or(Gone)
+    }
+
+    /// To be called after [`Session::run`]. Returns its pass, unless the connection `will_wait` for something else than capacity. Large
+    /// replies from memory cost little until they are written, so the pass should last until then.
+    fn end_run(&mut self, pass: Option<Pass>, will_wait: bool, input: &mut Input) -> Option<Pass> {
+        // A queued command keeps its memory until the `EXEC`, which may have to wait.
+        if !self.transaction.is_open() {
+            input.intake.release();
+        }
+        self.end_pass(pass)
+            .filter(|_| !will_wait && self.unfinished.is_none())
     }
 
     /// Runs the rest of a burst with large replies, and then waits out the blocking command or pause in `stop`. `is_last`: no request has
@@ -166,7 +209,7 @@ impl Session {
     /// Counts a read of so many bytes, and reads the rest if it was a large one.
     pub(super) fn note_read(&self, stream: &mut Stream, input: &mut Input, read: usize) {
         input.note_read(read);
-        let more = input.read_rest(stream, read);
+        let more = input.read_rest(stream, read, || self.shared.admission.is_backed_up());
         self.shared.stats.bytes_in.add(read + more);
         self.shared.stats.reads.add(1);
     }
@@ -257,27 +300,34 @@ impl Session {
 
     /// Waits for requests, messages and signals. Returns false if the connection has to end.
     pub(super) async fn read(&mut self, stream: &mut Stream, input: &mut Input) -> io::Result<bool> {
-        if input.reader.unfinished() > LARGE_BYTES {
-            if input.ticket.is_none() {
-                input.ticket = self.shared.large.ticket(input.reader.expected()).await;
-            }
-            // A large value keeps the socket readable, and would starve the heartbeats on this thread.
-            tokio::task::yield_now().await;
-        } else if std::mem::take(&mut input.had_ticket) {
-            // The buffer has grown to the size of a large command, which an idle connection must not keep.
-            input.shrink();
-        }
+        let unfinished = input.reader.unfinished();
         // Limits the input of an unauthenticated client. On a resumable connection it gets one more piece, which may contain its login.
         let piece = usize::from(self.is_framed) * super::steps::PIECE_BYTES;
-        if self.overreaches(input.reader.unfinished().saturating_sub(piece)) {
+        if self.overreaches(unfinished.saturating_sub(piece)) {
             return Ok(false);
+        }
+        if needs_ticket(unfinished.saturating_sub(piece)) {
+            let reserving = input
+                .intake
+                .reserve(&self.shared.admission, unfinished, input.reader.expected());
+            tokio::select! {
+                biased;
+                () = Box::pin(reserving) => {}
+                () = self.client.killed() => return Ok(false),
+            }
+        } else if needs_ticket(unfinished) {
+            // The piece of a step is read at once, since its client expects an answer soon. Its requests get tickets in `steps/queueing.rs`.
+            input.intake.has_grown = true;
+        } else if std::mem::take(&mut input.intake.has_grown) {
+            // The buffer has grown to the size of a large command, which an idle connection must not keep.
+            input.shrink();
         }
         input.make_room();
         let buffers = &self.client.buffers;
         buffers.note_requests(&input.buffer, input.reader.unfinished());
         let hears = self.hears();
         let exchange = self.replies.out.exchange(stream, Some(&mut input.buffer));
-        let reading = Ticket::hold(input.ticket.as_ref(), exchange);
+        let reading = input.intake.attend(exchange);
         self.client.note_listening(true);
         let read = tokio::select! {
             biased;

@@ -115,6 +115,10 @@ impl Transaction {
         &mut self.watching
     }
 
+    pub(super) fn has_turn(&self) -> bool {
+        self.watching.has_turn()
+    }
+
     /// Makes `EXEC` fail, if the transaction is open.
     pub(super) fn spoil(&mut self) {
         if let Some(multi) = &mut self.multi {

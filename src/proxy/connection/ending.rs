@@ -72,7 +72,9 @@ impl Connection {
     /// The application sends no more.
     pub(super) fn note_close(&mut self, now: Instant) -> Result<(), End> {
         let heard_at = self.application.heard_at;
-        let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP || now >= heard_at + GAVE_UP_READING;
+        let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP
+            || now >= heard_at + GAVE_UP_READING
+            || self.upload.unread_for() >= GAVE_UP;
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
         if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
         {

@@ -20,11 +20,12 @@ use self::visits::{GUEST_SILENCE, Visits};
 use crate::Shared;
 use crate::application::Application;
 use crate::metrics::Share;
-use crate::node_lane::{NodeLane, PAUSE, SILENCE};
+use crate::node_lane::{NodeLane, PAUSE, Queued, SILENCE};
 use crate::nodes::Start;
 use crate::requests::{ANY_KEY, written_keys};
 use crate::session::{Frame, Knows, PIECE_BYTES, Session};
 use crate::unsettled::{Ticket, earlier_ones};
+use crate::uploads::Upload;
 use quorate_host::lanes::Purpose;
 use quorate_host::{BoxFuture, Duplex};
 
@@ -73,6 +74,7 @@ struct Connection {
     visits: Visits,
     /// The address of its last home.
     node: Option<String>,
+    upload: Upload,
     held: Option<Held>,
     failing: Option<Failing>,
     phase: Phase,
@@ -107,6 +109,7 @@ pub(crate) async fn serve(shared: Arc<Shared>, socket: Box<dyn Duplex>, proxy: A
         way: dial(&shared, &proxy, Start::Spread(None), false),
         visits: Visits::new(now),
         node: None,
+        upload: Upload::default(),
         held: None,
         failing: None,
         phase: Phase::Serving,
@@ -147,7 +150,9 @@ impl Connection {
         if !self.has_requests() {
             self.waits_since = now;
         }
-        if self.takes_requests(now) && self.application.receive(cx, now) {
+        let (sent, backlog) = (self.session.sent.len(), &self.shared.backlog);
+        self.upload.look(sent, &self.application.queued, backlog, now);
+        if self.takes_requests(now) && !self.upload.is_held() && self.application.receive(cx, now) {
             // A step costs a round to the disks, so it gets all that is there.
             self.check_memory()?;
             return if self.application.has_ended {
@@ -235,6 +240,7 @@ impl Connection {
                     (self.failing, self.visits.write) = (None, None);
                     if frame.makes_progress() {
                         (self.waits_since, self.is_muted) = (now, frame.data.is_empty());
+                        self.upload.note_progress();
                     }
                     self.application.has_loans = self.session.owes_receipt;
                     let has_more = frame.more || !self.application.queued.is_empty();
@@ -252,6 +258,8 @@ impl Connection {
                     self.application.hold(frame.data);
                 }
                 b"LENT" => lane.outlook.has_loans = true,
+                b"WAIT" => lane.queued = Queued::Waits,
+                b"GO" => lane.queued = Queued::IsAdmitted,
                 b"SKIP" => lane.outlook.skipped = frame.consumed as u64,
                 b"TAKES" => lane.outlook.taken = Some(frame.consumed),
                 b"HOLD" => lane.outlook.failed_state = Some(frame.state.to_vec()),
@@ -313,7 +321,16 @@ impl Connection {
     }
 
     fn give_to_node(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let may_open = !self.session.is_open && !self.application.is_behind();
+        let waits = matches!(&self.way, Way::Linked(lane) if lane.queued == Queued::Waits);
+        if !self.session.is_open {
+            let was_held = self.upload.is_held();
+            self.upload.note_answer(waits, &self.shared.backlog, now);
+            if was_held && !self.upload.is_held() {
+                // The application may have gone, which shows only behind the rest.
+                return true;
+            }
+        }
+        let may_open = !self.session.is_open && !self.application.is_behind() && !waits;
         let bytes = match (may_open, self.session.has_more) {
             (true, true) => Some(0),
             (true, false) => self.next_piece(cx, now),
@@ -342,7 +359,10 @@ impl Connection {
             }
             self.session.open_step(&self.application.queued[..bytes], lane);
             self.application.take(bytes, now);
-            lane.used_at = now;
+            if bytes > 0 {
+                self.upload.note_piece();
+            }
+            (lane.used_at, lane.queued) = (now, Queued::No);
         }
     }
 
@@ -352,7 +372,11 @@ impl Connection {
             return None;
         }
         if self.held.is_none() {
-            let bytes = self.application.queued.len().min(PIECE_BYTES);
+            let bytes = self
+                .application
+                .queued
+                .len()
+                .min(self.upload.opening().unwrap_or(PIECE_BYTES));
             if self.shared.unsettled.count() == 0 {
                 return Some(bytes);
             }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{Connection, Way};
 use crate::crowds::OpenWrite;
-use crate::node_lane::{NodeLane, SILENCE};
+use crate::node_lane::{NodeLane, Queued, SILENCE};
 use crate::requests::Hint;
 use crate::session::PIECE_BYTES;
 use quorate_base::{Mutant, mutant};
@@ -93,6 +93,9 @@ impl Connection {
         let Way::Linked(current) = &self.way else {
             return false;
         };
+        if current.queued != Queued::No {
+            return true;
+        }
         let (sent, home_at) = (&self.session.sent, self.visits.home());
         if current.seat.is_guest && !current.may_roam {
             self.visits.steps_at_home = self.visits.steps_at_home.max(STEPS_AT_HOME / 4);

@@ -31,7 +31,7 @@ use crate::rpc::payloads::{LogEnd, Pulse};
 use crate::rpc::router::Router;
 use quorate_base::{GroupId, NodeId};
 use quorate_host::until_beat;
-use quorate_machine::{Coordinator, Machine, Read};
+use quorate_machine::{Coordinator, Machine, Read, Rules};
 use quorate_raft::{ClockVerdict, Clocks, Group};
 
 /// How often the other nodes are asked.
@@ -135,7 +135,17 @@ impl LeaderWatch {
 
     /// This node's answer to [`PeerRequest::Pulse`].
     #[must_use]
-    pub(crate) fn pulse(&self, asker: NodeId) -> Pulse {
+    pub(crate) fn answer(&self, asker: NodeId) -> PeerReply {
+        let pulse = Box::new(self.pulse(asker));
+        // Nodes of 0.4.0 can't decode it, and none is left once the upgrade is final.
+        let is_understood = pulse.agreed >= Rules::RELEASE_0_5;
+        match pulse.report.overload.clone().filter(|_| is_understood) {
+            Some(overload) => PeerReply::OverloadedPulse(pulse, overload),
+            None => PeerReply::Pulse(pulse),
+        }
+    }
+
+    fn pulse(&self, asker: NodeId) -> Pulse {
         let (health, vitals) = (self.health(), self.health().vitals(asker));
         let (report, contact_ms) = health.own_report();
         let confirmed = self.inner.confirmed.lock();
@@ -335,10 +345,17 @@ impl LeaderWatch {
         if self.health().is_doubtful(begun.elapsed(), &router.linked()) {
             router.doubt_link(peer);
         }
-        let Ok(Ok(PeerReply::Pulse(pulse))) = answer else {
+        let pulse = match answer {
+            Ok(Ok(PeerReply::Pulse(pulse))) => pulse,
+            Ok(Ok(PeerReply::OverloadedPulse(mut pulse, overload))) => {
+                Arc::make_mut(&mut pulse.report).overload = Some(overload);
+                pulse
+            }
             // The peer did not answer in time, or is still starting.
-            self.health().hear(peer, begun.elapsed(), None);
-            return None;
+            _ => {
+                self.health().hear(peer, begun.elapsed(), None);
+                return None;
+            }
         };
         let heard = PulseAnswer {
             has_slow_disk: pulse.has_slow_disk,

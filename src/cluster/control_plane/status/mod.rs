@@ -26,7 +26,7 @@ pub use self::measured::{
     conflicts, log_figures, moves, outcomes, replica_figures, retries, sent_home, take_longest,
 };
 pub use self::readiness::{has_stalled_disk, lacks_nodes, readiness};
-pub use self::report::{note_caught_up, note_stopping, note_unread_replies};
+pub use self::report::{note_caught_up, note_clients, note_stopping};
 pub use self::slow::slow_steps;
 pub use self::transactions::overview;
 pub use self::upgrade::{finalize_upgrade, upgrade};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::health::{ArchiveStatus, DiskStatus, MemoryStatus, Report};
+use crate::health::{ArchiveStatus, DiskStatus, MemoryStatus, Overload, Report};
 use crate::node::Node;
 use quorate_base::{Mutant, mutant};
 use quorate_host::until_beat;
@@ -52,6 +52,7 @@ pub(super) fn renew(node: &Node) -> Arc<Report> {
         replaying: own_absences(node, false),
         slow: state.health.delays.slowness(&linked),
         unread_replies: state.unread_replies.load(Ordering::Relaxed),
+        overload: state.overload.lock().clone(),
         start_obstacles: state.obstacles.all(),
         archive: archive_status(node),
         connected: Some(linked),
@@ -72,11 +73,13 @@ pub fn note_stopping(node: &Node) {
     renew(node);
 }
 
-/// Tells how many bytes of replies wait for the node's clients.
-pub fn note_unread_replies(node: &Node, bytes: usize) {
-    node.node_state()
+/// Tells how many bytes of replies wait for the node's clients, and whether these ask for too much.
+pub fn note_clients(node: &Node, unread_replies: usize, overload: Option<Overload>) {
+    let state = node.node_state();
+    state
         .unread_replies
-        .store(bytes as u64, Ordering::Relaxed);
+        .store(unread_replies as u64, Ordering::Relaxed);
+    *state.overload.lock() = overload;
 }
 
 fn archive_status(node: &Node) -> Option<ArchiveStatus> {

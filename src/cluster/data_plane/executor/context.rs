@@ -30,6 +30,18 @@ impl Context {
         self.callers.wait_from(Instant::now())
     }
 
+    /// Whether its client has given up.
+    #[must_use]
+    pub fn is_abandoned(&self) -> bool {
+        self.callers.are_abandoned()
+    }
+
+    /// Awaits `work` as a wait of its client. `None` if that gives up first.
+    pub async fn wait_for<T>(&self, work: impl Future<Output = T> + Unpin) -> Option<T> {
+        let _waiting = self.begin_wait();
+        self.callers.until_abandoned(work).await
+    }
+
     /// To be called when the commands have run for which [`Context::tracking`] was set.
     pub async fn end_tracking(&mut self) {
         if let Some(ending) = self.tracking.take().map(|client| Box::pin(client.end())) {

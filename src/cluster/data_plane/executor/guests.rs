@@ -69,7 +69,10 @@ impl Guests {
             Err(refused) => return refused,
         };
         fail_point!("home-visited", |_| std::process::abort());
-        let reading = (!one.profile.writes).then(|| one.job.request.commands.clone());
+        let (reading, takes) = (
+            (!one.profile.writes).then(|| one.job.request.commands.clone()),
+            one.profile.takes,
+        );
         // By then the gateway has stopped waiting.
         let end = deadline + batches.settings.script_time_limit();
         let forwarded = match timeout_at(end, self.executor.execute_guest(one, limit)).await {
@@ -90,6 +93,7 @@ impl Guests {
             forwarded,
             sent: context.sent.shared().to_vec(),
             only_reads: reading.is_some_and(|commands| !batches.profiles.of(&commands).writes),
+            takes,
             time: clock.latest(),
         }
     }

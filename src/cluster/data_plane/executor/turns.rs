@@ -121,7 +121,8 @@ impl KeyTurns {
     }
 
     /// Whether any key is disputed.
-    pub(super) fn are_needed(&self) -> bool {
+    #[must_use]
+    pub fn are_needed(&self) -> bool {
         !self.disputes.are_over() && !mutant::is(Mutant::NobodyTakesTurns)
     }
 
@@ -139,6 +140,12 @@ impl KeyTurns {
 
     pub(super) fn disputed<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> Hashes {
         self.hashes(keys).filter(|key| self.is_disputed(key)).collect()
+    }
+
+    /// The lowest hash of a disputed one among these keys.
+    #[must_use]
+    pub fn first_disputed(&self, keys: &[Bytes]) -> Option<u64> {
+        self.disputed(keys.iter()).first().map(|&(_, key)| key)
     }
 
     fn is_any_disputed<'a>(&self, keys: impl Iterator<Item = &'a Bytes>) -> bool {

@@ -60,7 +60,7 @@ fn buffers(source: &Source<'_>) -> [Line; 8] {
             status::log_figures(source.node).memory_bytes,
         ),
         line("mem_clients_slaves", 0),
-        line("mem_clients_normal", replies + source.shared.large.bytes()),
+        line("mem_clients_normal", replies + source.shared.request_bytes()),
         line("mem_cluster_links", 0),
         line("mem_aof_buffer", 0),
     ]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::connections::admission::Figures;
 use crate::connections::limits::clients_max;
 use crate::observe::families::Family;
 use crate::shared::Shared;
@@ -16,6 +17,7 @@ const OTHER: &str = "other";
 pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
     write_connections(page, node, shared);
     write_commands(page, shared);
+    write_admission(page, shared);
     let outcomes = status::outcomes(node);
     page.counters(
         "quorate_transactions_total",
@@ -46,6 +48,27 @@ pub(crate) fn write(page: &mut Page, node: &Node, shared: &Shared) {
         "quorate_sent_home_total",
         "Scripts and other computed jobs that were forwarded to the leader of their keys",
         status::sent_home(node).map(|(name, count)| (labels(&[("outcome", name)]), count)),
+    );
+}
+
+fn write_admission(page: &mut Page, shared: &Shared) {
+    let all = shared.admission.figures();
+    let each =
+        |figure: fn(&Figures) -> u64| all.map(|(kind, _, it)| (labels(&[("kind", kind)]), figure(&it)));
+    page.gauges(
+        "quorate_admission_waiting",
+        "Connections whose requests wait for their admission, by the kind of work",
+        each(|it| it.waiting as u64),
+    );
+    page.counters(
+        "quorate_admission_queued_total",
+        "Requests that have had to wait for their admission",
+        each(|it| it.queued),
+    );
+    page.counters(
+        "quorate_admission_dropped_total",
+        "Requests that never ran, because their clients gave up while they waited",
+        each(|it| it.dropped),
     );
 }
 

@@ -111,7 +111,7 @@ fn write_memory(page: &mut Page, node: &Node, shared: &Shared, status: &NodeStat
         ("keys", status.report.memory.used),
         ("log", log),
         ("replies", shared.outputs.bytes() as u64),
-        ("requests", shared.large.bytes() as u64),
+        ("requests", shared.request_bytes() as u64),
     ];
     page.gauges(
         "quorate_memory_used_bytes",

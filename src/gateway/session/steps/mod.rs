@@ -23,6 +23,7 @@ mod greeting;
 mod locks;
 mod numbering;
 mod outlook;
+mod queueing;
 mod receipts;
 mod run;
 mod scripts;
@@ -39,6 +40,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use self::numbering::Preferred;
+use self::queueing::Queueing;
 use self::scripts::Missed;
 pub(super) use self::state::Setters;
 use self::state::State;
@@ -100,6 +102,7 @@ struct Steps {
     missed: Missed,
     visits: Visits,
     preferred: Preferred,
+    queueing: Queueing,
 }
 
 impl Steps {
@@ -122,6 +125,7 @@ impl Steps {
             missed: Missed::default(),
             visits: Visits::default(),
             preferred: Preferred::default(),
+            queueing: Queueing::default(),
         }
     }
 }
@@ -201,9 +205,11 @@ impl Session {
                 self.end_session_after_quit(&mut steps);
                 return self.replies.out.end(&mut steps.stream).await;
             }
+            let _pass = self.end_admission(&mut steps);
             requeue().await;
             self.send_frames(&mut steps.stream).await?;
         }
+        steps.queueing.give_up();
         self.replies.out.forget();
         self.replies.out.end(&mut steps.stream).await
     }
@@ -228,17 +234,22 @@ impl Session {
             if messages.is_empty() && steps.input.take_for(&self.client, messages).is_some() {
                 return Ok(Some(Vec::new()));
             }
+            steps.input.intake.release();
             if let Some(message) = messages.pop_front() {
                 return Ok(Some(message));
             }
-            let read = self.read(&mut steps.stream, &mut steps.input);
-            let is_open = match steps.waiter.as_mut().filter(|waiter| waiter.queued.is_some()) {
-                // A client that opens no step can't take its turn, and would hold up those behind it.
-                Some(waiter) => timeout(run::HEARTBEAT, read).await.unwrap_or_else(|_| {
-                    waiter.queued = None;
-                    Ok(true)
-                }),
-                None => read.await,
+            let is_open = if steps.queueing.is_queued() {
+                Box::pin(self.read_in_queue(steps)).await
+            } else {
+                let read = self.read(&mut steps.stream, &mut steps.input);
+                match steps.waiter.as_mut().filter(|waiter| waiter.queued.is_some()) {
+                    // A client that opens no step can't take its turn, and would hold up those behind it.
+                    Some(waiter) => timeout(run::HEARTBEAT, read).await.unwrap_or_else(|_| {
+                        waiter.queued = None;
+                        Ok(true)
+                    }),
+                    None => read.await,
+                }
             };
             if !is_open? {
                 break;
@@ -361,6 +372,7 @@ impl Session {
         let (more, data) = (u8::from(has_more), self.replies.out.unwritten());
         let mut lines = self.new_addresses(steps);
         self.tell_ways(steps, &mut lines);
+        steps.queueing.tell(&mut lines);
         lines.extend([lent, takes].into_iter().filter(|frame| !frame.is_empty()));
         if let skipped @ 1.. = next.wrapping_sub(steps.id.seq.wrapping_add(1)) {
             add_line(&mut lines, "SKIP", [skipped as usize, 0, 0, 0]);

@@ -136,6 +136,9 @@ impl Session {
             Ok(cut) => cut,
             Err(ending) => return Ok((self, ending)),
         };
+        if let Some(ending) = self.await_admission(steps, kind, count).await? {
+            return Ok((self, ending));
+        }
         let (queued, rest) = steps.unconsumed.requests().split_at(steps.state.queued);
         if let Some(ending) = self.leave_for_client(&rest[..count], kind) {
             return Ok((self, ending));

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::connections::admission::intake::needs_ticket;
 use crate::connections::large::{Large, Room};
 use quorate_base::limits::LARGE_BYTES;
 use quorate_base::resp::RequestReader;
@@ -63,6 +64,11 @@ impl Unconsumed {
         self.end - self.start
     }
 
+    /// The size of the request that is still arriving, as far as it is known.
+    pub(super) fn unfinished(&self) -> usize {
+        self.reader.unfinished()
+    }
+
     /// The bytes of so many first requests.
     pub(super) fn bytes_of(&self, count: usize) -> usize {
         self.ends
@@ -89,7 +95,7 @@ impl Unconsumed {
             .sum::<usize>();
         let start = self.ends.drain(..count).next_back().unwrap_or(self.start);
         let bytes = start - std::mem::replace(&mut self.start, start);
-        if self.bytes() <= LARGE_BYTES && self.room.take().is_some() {
+        if self.bytes() <= LARGE_BYTES && (self.room.take().is_some() || needs_ticket(bytes)) {
             self.buffer = BytesMut::from(&self.buffer[..]);
             self.requests.shrink_to_fit();
             self.ends.shrink_to_fit();

@@ -248,13 +248,13 @@ impl Forwarder {
                     forwarded,
                     sent,
                     only_reads,
+                    takes,
                     time,
                 }) => {
                     context.sent.add(&sent);
                     self.time.hybrid.follow(time);
-                    if only_reads {
-                        self.profiles.note_read(&one.job.request.commands);
-                    }
+                    self.profiles
+                        .note_forwarded(&one.job.request.commands, takes, only_reads);
                     return forwarded;
                 }
                 Some(Visited::Ended(forwarded, _)) => return forwarded,

@@ -1,0 +1,99 @@
+//! Leaves a large request in its application's socket until a node has room for it.
+//!
+//! ```text
+//!  its first bytes ─▶ a step with a small piece ─┬─ DONE ───────────────┬─▶ the rest is read and sent
+//!                                                └─ WAIT, DONE ─▶ GO ───┘
+//! ```
+//!
+//! Reading requests whose applications will give up would take all of the proxy's time under overload. But the end of the stream is hidden
+//! meanwhile. So a request is left unread only after a `WAIT`, for itself or lately for another one.
+
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use crate::requests::begins_large;
+
+/// The first piece of a large request. It is too large to be sent again, so the next step stays at the node that has made room.
+const OPENING_BYTES: usize = 8 << 10;
+/// After a `WAIT`, new large requests are expected to get one for this long.
+const EXPECTED: Duration = Duration::from_secs(2);
+
+/// Until when large requests are expected to wait.
+#[derive(Default)]
+pub(crate) struct Backlog(Mutex<Option<Instant>>);
+
+/// The large request of a connection.
+#[derive(Default)]
+pub(crate) struct Upload {
+    stage: Stage,
+    /// Since when it is left unread.
+    held_since: Option<Instant>,
+    /// For how long the last one was, until it is answered.
+    unread_for: Duration,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    #[default]
+    None,
+    Begun,
+    /// Its first piece is with a node.
+    Announced,
+}
+
+impl Upload {
+    /// Looks at the bytes that wait, behind those that a node has got already.
+    pub(crate) fn look(&mut self, sent: usize, queued: &[u8], backlog: &Backlog, now: Instant) {
+        if self.stage == Stage::None
+            && sent < OPENING_BYTES
+            && queued.len() > OPENING_BYTES
+            && begins_large(queued)
+        {
+            self.stage = Stage::Begun;
+            self.held_since = backlog.0.lock().filter(|until| now < *until).map(|_| now);
+        }
+    }
+
+    /// The most bytes for the next step, if that has to announce the request.
+    pub(crate) fn opening(&self) -> Option<usize> {
+        (self.stage == Stage::Begun).then_some(OPENING_BYTES)
+    }
+
+    /// To be called when a step has taken some bytes.
+    pub(crate) fn note_piece(&mut self) {
+        if self.stage == Stage::Begun {
+            self.stage = Stage::Announced;
+        }
+    }
+
+    /// To be called when no step is open, with whether the node has said `WAIT`.
+    pub(crate) fn note_answer(&mut self, waits: bool, backlog: &Backlog, now: Instant) {
+        match (self.stage, waits) {
+            (Stage::Announced, true) => {
+                self.held_since.get_or_insert(now);
+                *backlog.0.lock() = Some(now + EXPECTED);
+            }
+            (Stage::Announced, false) => {
+                self.stage = Stage::None;
+                self.unread_for = self.held_since.take().map_or(Duration::ZERO, |since| now - since);
+            }
+            _ => {}
+        }
+    }
+
+    /// To be called when requests have got their replies.
+    pub(crate) fn note_progress(&mut self) {
+        self.unread_for = Duration::ZERO;
+    }
+
+    pub(crate) fn is_held(&self) -> bool {
+        self.held_since.is_some()
+    }
+
+    /// For how long the end of the stream may have been hidden.
+    pub(crate) fn unread_for(&self) -> Duration {
+        self.unread_for
+    }
+}
