@@ -251,10 +251,10 @@ async fn a_call_that_is_refused_again_and_again_backs_off() {
     let began = Instant::now();
     let result = client.command(&["GET", "k"], false).await;
     assert!(matches!(result, Err(Error::Retry(_))), "{result:?}");
-    let at_even_pace = began.elapsed().div_duration_f64(crate::PAUSE) as usize;
-    let tries = nodes.count("GET k");
+    let tries = u32::try_from(nodes.count("GET k")).expect("they are few");
+    let mean_pause = began.elapsed() / tries;
     assert!(
-        (4..at_even_pace / 4).contains(&tries),
-        "{tries} of {at_even_pace}"
+        tries > 4 && mean_pause > 4 * crate::PAUSE,
+        "{tries}, {mean_pause:?}"
     );
 }
