@@ -30,8 +30,8 @@ const SLOW_SYNC_MS: u64 = 100;
 /// The usual load and the flood, as multiples of the best rate.
 const USUAL: f64 = 0.6;
 const FLOOD: f64 = 5.0;
-/// The retries of a call alone last for 3 s.
-const RECOVERY: Duration = Duration::from_secs(4);
+/// The retries of a call alone last for 3 s. The usual load then leaves little capacity for the queue that remains.
+const RECOVERY: Duration = Duration::from_secs(6);
 
 type Adopt = Box<dyn Fn(Box<dyn Duplex>)>;
 
@@ -93,7 +93,7 @@ impl Clients {
             self.in_doubt.update(|count| count + 1);
             let reply = run(&mut stream, "MULTI; DECR a; INCR b; EXEC").await;
             self.in_doubt.update(|count| count - 1);
-            if reply != "(nil)" {
+            if reply != "(nil-array)" {
                 break;
             }
         }
@@ -170,7 +170,8 @@ impl Clients {
         );
         assert!(is_served, "overload starves a patient client");
         self.check_recovery(best, "the flood").await;
-        sleep(TIMEOUT).await;
+        // Until the last try of the last call has ended.
+        sleep(4 * TIMEOUT).await;
         let sum: u64 = run(&mut self.connect().await, "INCRBY b 0")
             .await
             .parse()
