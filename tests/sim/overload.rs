@@ -13,7 +13,7 @@ use rand::rngs::SmallRng;
 use test_support::resp::read_reply;
 use test_support::resumable::{pipeline, rendered};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 use turmoil::net::TcpStream;
 
@@ -42,6 +42,7 @@ struct Clients {
     nodes: usize,
     idle: RefCell<Vec<Box<dyn Duplex>>>,
     opened: Cell<usize>,
+    calls: RefCell<Vec<JoinHandle<()>>>,
     commits: Cell<u64>,
     /// The tries that have timed out, and those of them that had sent their `EXEC`.
     timeouts: Cell<u64>,
@@ -116,7 +117,7 @@ impl Clients {
             (Instant::now(), self.commits.get(), self.timeouts.get(), 0.0);
         while began.elapsed() < time {
             while calls < rate * began.elapsed().as_secs_f64() {
-                spawn_local(Rc::clone(self).call());
+                self.calls.borrow_mut().push(spawn_local(Rc::clone(self).call()));
                 calls += 1.0;
             }
             sleep(Duration::from_millis(2)).await;
@@ -170,8 +171,9 @@ impl Clients {
         );
         assert!(is_served, "overload starves a patient client");
         self.check_recovery(best, "the flood").await;
-        // Until the last try of the last call has ended.
-        sleep(4 * TIMEOUT).await;
+        for call in self.calls.take() {
+            call.await.expect("a call doesn't panic");
+        }
         let sum: u64 = run(&mut self.connect().await, "INCRBY b 0")
             .await
             .parse()
