@@ -9,12 +9,15 @@
 //! the results as JSON.
 
 use std::cell::{Cell, RefCell};
+use std::fs::File;
 use std::io::{self, Write};
 use std::net::SocketAddr;
+use std::num::NonZeroUsize;
 use std::rc::Rc;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use socket2::SockRef;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
@@ -30,7 +33,7 @@ const CALM: f64 = 0.2;
 /// The seconds without a failed try after which the cluster counts as well, and the longest wait for that.
 const WELL: f64 = 3.0;
 const CALM_MAX: f64 = 25.0;
-/// About what a new connection gets on a real network. On loopback it would be megabytes, and copying into it would take a whole core.
+/// About what a new connection gets on a real network. On loopback it would be megabytes.
 const SEND_BUFFER_BYTES: u32 = 64 << 10;
 /// Larger values are neither copied nor kept.
 const SMALL_BYTES: usize = 4096;
@@ -40,6 +43,8 @@ struct Clients {
     trips: Vec<Vec<Vec<String>>>,
     keys: u64,
     value: Vec<u8>,
+    /// The same, for `sendfile`.
+    value_file: File,
     random: Cell<u64>,
     /// The idle connections to each address.
     pools: RefCell<Vec<Vec<TcpStream>>>,
@@ -92,7 +97,17 @@ impl Clients {
         (next >> 33) % count
     }
 
-    /// Sends a round trip's commands. The value isn't copied, since thousands of calls may be sending it.
+    /// Thousands of calls may be sending the value. Copying it into their sockets would take a quarter of the machine from the cluster.
+    async fn send_value(&self, stream: &TcpStream) -> io::Result<()> {
+        let (socket, mut sent) = (SockRef::from(stream), 0);
+        while let Some(rest) = NonZeroUsize::new(self.value.len() - sent) {
+            let send = || socket.sendfile(&self.value_file, sent, Some(rest));
+            sent += stream.async_io(Interest::WRITABLE, send).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends a round trip's commands.
     async fn send(&self, stream: &mut TcpStream, trip: &[Vec<String>], keys: &[String; 2]) -> io::Result<()> {
         let mut bytes = Vec::new();
         for command in trip {
@@ -107,7 +122,7 @@ impl Clients {
                 } else {
                     write!(bytes, "${}\r\n", self.value.len())?;
                     stream.write_all(&std::mem::take(&mut bytes)).await?;
-                    stream.write_all(&self.value).await?;
+                    self.send_value(stream).await?;
                 }
                 bytes.extend(b"\r\n");
             }
@@ -250,6 +265,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     // A `~` stands for a space within a word.
     let words = |command: &str| command.split(' ').map(|word| word.replace('~', " ")).collect();
     let addresses: Vec<SocketAddr> = addresses.split(',').map(str::parse).collect::<Result<_, _>>()?;
+    let (value, mut value_file) = (vec![b'x'; value_bytes.parse()?], tempfile::tempfile()?);
+    value_file.write_all(&value)?;
     let clients = Rc::new(Clients {
         pools: RefCell::new(addresses.iter().map(|_| Vec::new()).collect()),
         addresses,
@@ -258,7 +275,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
             .map(|trip| trip.split(';').map(words).collect()))
         .collect(),
         keys: keys.parse()?,
-        value: vec![b'x'; value_bytes.parse()?],
+        value,
+        value_file,
         random: Cell::new(1),
         answers: Cell::new(0),
         errors: Cell::new(0),
