@@ -238,6 +238,8 @@ bounds! {
     ADMITTED_SCRIPT_MICROS_MAX = 100_000, tiny 1000..=2000, by Test("each_kind_of_work_waits_only_for_its_own");
     /// Connections of a node that wait for turns on the same disputed key at its leader.
     ADMITTED_TURNS_MAX = 16, tiny 1..=2, by Test("each_kind_of_work_waits_only_for_its_own");
+    /// The same as for small commands, in bytes, for those that are read only after their admission. They count from their first bytes.
+    ADMITTED_UPLOAD_BYTES_MAX = 16 << 20, tiny 128 << 10..=1 << 20, by Test("uploads_wait_for_capacity_long_before_memory_runs_out");
     /// Large commands that a node has received, or is receiving, and has not answered. Further ones wait in their sockets.
     LARGE_COMMANDS_BYTES_MAX = 2 * COMMAND_BYTES_MAX, tiny COMMAND_BYTES_MAX..=COMMAND_BYTES_MAX, by Test("commands_wait_for_room");
     /// Large `MULTI` queues of a node, all together.

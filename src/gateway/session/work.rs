@@ -19,12 +19,7 @@ const COMMAND_WORDS: usize = 3;
 
 impl Session {
     pub(super) fn work_of<'a>(&self, requests: impl IntoIterator<Item = &'a Vec<Bytes>>) -> Work {
-        let transaction = &self.transaction;
-        let mut has_begun = transaction.has_begun();
-        let mut work = Work {
-            continues: has_begun || transaction.has_watched(),
-            ..Work::default()
-        };
+        let (mut work, mut has_begun) = (Work::default(), self.transaction.has_begun());
         for request in requests {
             let request = numbered::called(request).unwrap_or(request);
             let Some((name, args)) = request.split_first() else {

@@ -2,14 +2,14 @@
 //!
 //! **Order.** The queue is first in, first out until clients give up. From then on, its front has requests whose time is nearly over, and
 //! they would be abandoned while they run. So the newest request goes first ("adaptive LIFO"). The oldest one still gets its turn once it
-//! has waited far longer than those clients did, and now and then in any case. So a patient client gets through as well.
+//! has waited clearly longer than those clients did, and now and then in any case. So a patient client gets through as well.
 //!
 //! **Limit.** Costs are estimates, and the bottleneck may be another node. So while clients give up, the limit follows the time that admitted
 //! requests take, and keeps that well below the clients' timeout. Without such clients it stays at its maximum: a slow disk or a distant
 //! leader needs more requests in flight, not fewer.
 //!
 //! **Lapse.** A request may wait for something else than capacity, such as a lock or a shard without a leader. So it counts only in the
-//! period of its admission and in the next.
+//! period of its admission and in the next (`window.rs`). It keeps its memory meanwhile, so that has a limit of its own, with long periods.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::window::Window;
 use quorate_base::bounds::Bound;
 use quorate_base::{Mutant, mutant};
 
@@ -41,17 +42,19 @@ const MEMORY_PERIOD: Duration = Duration::from_secs(60);
 
 pub(crate) struct Gate {
     bound: &'static Bound,
-    most: f64,
-    is_of_memory: bool,
     state: Mutex<State>,
 }
 
+/// The periods of work and of memory in which a request was admitted.
+type Periods = [u64; 2];
+
 struct State {
     limit: f64,
-    /// The costs that were admitted in this period and in the one before, and have not ended.
-    used: [usize; 2],
-    period: u64,
-    period_began: Instant,
+    most: f64,
+    work: Window,
+    /// Set if the costs are bytes that requests keep.
+    memory_bound: Option<&'static Bound>,
+    memory: Window,
     has_outage: bool,
     /// By the order of their arrival.
     waiting: BTreeMap<u64, Waiter>,
@@ -66,8 +69,7 @@ struct State {
 struct Waiter {
     cost: usize,
     since: Instant,
-    /// Gets the period of the admission.
-    admit: oneshot::Sender<u64>,
+    admit: oneshot::Sender<Periods>,
 }
 
 /// Clients that have given up, with short pauses between them.
@@ -79,6 +81,13 @@ struct Quitters {
     longest: Duration,
     /// Those whose requests had not begun.
     dropped: u64,
+}
+
+impl Quitters {
+    /// Whether a request that has waited `since` then is either of a more patient client, or of one whose hang-up is hidden.
+    fn are_outlasted_by(&self, since: Instant) -> bool {
+        since.elapsed() > self.longest * 5 / 4
+    }
 }
 
 /// The state of a queue, for operators.
@@ -97,7 +106,7 @@ pub(crate) struct Figures {
 pub(crate) struct Pass {
     gate: Arc<Gate>,
     cost: usize,
-    period: u64,
+    periods: Periods,
     since: Instant,
     admitted: Instant,
     is_unused: bool,
@@ -109,25 +118,23 @@ pub(crate) struct Place {
     number: u64,
     cost: usize,
     since: Instant,
-    admitted: oneshot::Receiver<u64>,
+    admitted: oneshot::Receiver<Periods>,
 }
 
 impl Gate {
-    /// A gate for work. The bound applies to each of the `threads`.
-    pub(super) fn of_work(bound: &'static Bound, threads: usize) -> Arc<Gate> {
-        Gate::new(bound, bound.get() * threads, false)
-    }
-
-    pub(super) fn of_memory(bound: &'static Bound) -> Arc<Gate> {
-        Gate::new(bound, bound.get(), true)
-    }
-
-    fn new(bound: &'static Bound, most: usize, is_of_memory: bool) -> Arc<Gate> {
+    /// The bound of work applies to each of the `threads`, and that of memory to all.
+    pub(super) fn new(
+        bound: &'static Bound,
+        threads: usize,
+        memory_bound: Option<&'static Bound>,
+    ) -> Arc<Gate> {
+        let most = (bound.get() * threads) as f64;
         let state = State {
-            limit: most as f64,
-            used: [0; 2],
-            period: 0,
-            period_began: Instant::now(),
+            limit: most,
+            most,
+            work: Window::new(),
+            memory_bound,
+            memory: Window::new(),
             has_outage: false,
             waiting: BTreeMap::new(),
             is_watched: false,
@@ -138,8 +145,6 @@ impl Gate {
         };
         Arc::new(Gate {
             bound,
-            most: most as f64,
-            is_of_memory,
             state: state.into(),
         })
     }
@@ -152,19 +157,19 @@ impl Gate {
         now: Instant,
     ) -> Result<Pass, Place> {
         let (gate, mut state) = (Arc::clone(self), self.state.lock());
-        self.advance(&mut state, now);
+        state.advance(now);
         if goes_first || state.waiting.is_empty() && state.fits(cost) {
-            state.used[0] += cost;
             return Ok(Pass {
                 gate,
                 cost,
-                period: state.period,
+                periods: state.add(cost),
                 since: now,
                 admitted: now,
                 is_unused: false,
             });
         }
-        self.bound.note_reached();
+        let memory_bound = state.memory_bound.filter(|_| !state.has_memory_for(cost));
+        memory_bound.unwrap_or(self.bound).note_reached();
         state.queued += 1;
         let (number, since, (admit, admitted)) = (state.queued, now, oneshot::channel());
         state.waiting.insert(number, Waiter { cost, since, admit });
@@ -186,7 +191,7 @@ impl Gate {
         loop {
             sleep(SHORT_PERIOD).await;
             let mut state = self.state.lock();
-            self.advance(&mut state, Instant::now());
+            state.advance(Instant::now());
             state.admit_waiting();
             if state.waiting.is_empty() {
                 state.is_watched = false;
@@ -195,40 +200,12 @@ impl Gate {
         }
     }
 
-    /// Forgets what is too old to count.
-    fn advance(&self, state: &mut State, now: Instant) {
-        let period = match (self.is_of_memory, state.has_outage) {
-            (true, _) => MEMORY_PERIOD,
-            (false, true) => SHORT_PERIOD,
-            (false, false) => PERIOD,
-        };
-        if now >= state.period_began + period {
-            let [newer, lapsed] = state.used;
-            (state.used, state.period, state.period_began) = ([0, newer], state.period + 1, now);
-            self.adapt(state, lapsed, Duration::MAX);
-        }
-        let is_over = |quitters: &mut Quitters| now >= quitters.last_at + QUITTER_COUNTS;
-        if state.quitters.take_if(is_over).is_some() {
-            state.limit = self.most;
-        }
-    }
-
-    /// Adapts the limit to the latency of one request. If all are slow, the limit halves within that time. If none is, it grows by a quarter.
-    fn adapt(&self, state: &mut State, cost: usize, took: Duration) {
-        let Some(quitters) = state.quitters else {
-            return;
-        };
-        let is_slow = took > TARGET_MIN.max(quitters.timeout / TIMEOUT_PARTS) && !state.has_outage;
-        let change = cost as f64 * if is_slow { -0.5 } else { 0.25 };
-        state.limit = (state.limit + change).clamp(self.most / FLOOR_PART, self.most);
-    }
-
-    fn release(&self, cost: usize, period: u64, admitted: Option<Instant>) {
+    fn release(&self, cost: usize, periods: Periods, admitted: Option<Instant>) {
         let mut state = self.state.lock();
-        let Some(used) = state.used_in(period) else { return };
-        *used -= cost;
-        if let Some(admitted) = admitted.filter(|_| state.quitters.is_some()) {
-            self.adapt(&mut state, cost, admitted.elapsed());
+        let has_counted = state.resize(cost, 0, periods);
+        if let Some(admitted) = admitted.filter(|_| has_counted && state.quitters.is_some()) {
+            let work = state.work_of(cost);
+            state.adapt(work, admitted.elapsed());
         }
         state.admit_waiting();
     }
@@ -237,9 +214,14 @@ impl Gate {
         self.state.lock().has_outage = has_outage;
     }
 
-    /// The costs that count now.
+    /// The costs that count against the bound of memory.
+    pub(super) fn memory(&self) -> usize {
+        self.state.lock().memory.used()
+    }
+
+    #[cfg(test)]
     pub(super) fn used(&self) -> usize {
-        self.state.lock().used.iter().sum()
+        self.state.lock().work.used()
     }
 
     #[cfg(test)]
@@ -253,7 +235,7 @@ impl Gate {
 
     pub(super) fn figures(&self, now: Instant) -> Figures {
         let mut state = self.state.lock();
-        self.advance(&mut state, now);
+        state.advance(now);
         let oldest = state.waiting.values().next();
         Figures {
             waiting: state.waiting.len(),
@@ -266,22 +248,60 @@ impl Gate {
 }
 
 impl State {
-    /// Work beyond the limit runs alone.
-    fn fits(&self, cost: usize) -> bool {
-        let used = self.used[0] + self.used[1];
-        used == 0 || (used + cost) as f64 <= self.limit || mutant::is(Mutant::AllWorkAdmitted)
+    /// However large uploads are, two may run, so that one is read while the other is replicated.
+    fn work_of(&self, cost: usize) -> usize {
+        self.memory_bound
+            .map_or(cost, |_| cost.min(self.most as usize / 2))
     }
 
-    /// `None`: what was admitted in that period has lapsed.
-    fn used_in(&mut self, period: u64) -> Option<&mut usize> {
-        self.used.get_mut(usize::try_from(self.period - period).ok()?)
+    fn has_memory_for(&self, cost: usize) -> bool {
+        self.memory_bound
+            .is_none_or(|bound| self.memory.fits(cost, bound.get()))
+    }
+
+    fn fits(&self, cost: usize) -> bool {
+        self.work.fits(self.work_of(cost), self.limit as usize) && self.has_memory_for(cost)
+            || mutant::is(Mutant::AllWorkAdmitted)
+    }
+
+    fn add(&mut self, cost: usize) -> Periods {
+        [self.work.add(self.work_of(cost)), self.memory.add(cost)]
+    }
+
+    /// Changes the cost of an admitted request. Returns whether it still counts as work.
+    fn resize(&mut self, from: usize, to: usize, [of_work, of_memory]: Periods) -> bool {
+        self.memory.resize(from, to, of_memory);
+        self.work.resize(self.work_of(from), self.work_of(to), of_work)
+    }
+
+    /// Forgets what is too old to count.
+    fn advance(&mut self, now: Instant) {
+        self.memory.advance(now, MEMORY_PERIOD);
+        let period = if self.has_outage { SHORT_PERIOD } else { PERIOD };
+        if let lapsed @ 1.. = self.work.advance(now, period) {
+            self.adapt(lapsed, Duration::MAX);
+        }
+        let is_over = |quitters: &mut Quitters| now >= quitters.last_at + QUITTER_COUNTS;
+        if self.quitters.take_if(is_over).is_some() {
+            self.limit = self.most;
+        }
+    }
+
+    /// Adapts the limit to the latency of one request. If all are slow, the limit halves within that time. If none is, it grows by a quarter.
+    fn adapt(&mut self, work: usize, took: Duration) {
+        let Some(quitters) = self.quitters else {
+            return;
+        };
+        let is_slow = took > TARGET_MIN.max(quitters.timeout / TIMEOUT_PARTS) && !self.has_outage;
+        let change = work as f64 * if is_slow { -0.5 } else { 0.25 };
+        self.limit = (self.limit + change).clamp(self.most / FLOOR_PART, self.most);
     }
 
     fn takes_newest(&self) -> bool {
         let Some((quitters, oldest)) = self.quitters.zip(self.waiting.values().next()) else {
             return false;
         };
-        let is_oldests_turn = self.newest_turns == 0 || oldest.since.elapsed() > quitters.longest * 3 / 2;
+        let is_oldests_turn = self.newest_turns == 0 || quitters.are_outlasted_by(oldest.since);
         (!is_oldests_turn || mutant::is(Mutant::OldestNeverAdmitted))
             && !mutant::is(Mutant::OldestAdmittedFirst)
     }
@@ -305,21 +325,19 @@ impl State {
                 self.newest_turns = OLDEST_EVERY;
             }
             self.newest_turns = self.newest_turns.saturating_sub(1);
-            self.used[0] += next.cost;
             // Can't fail: a place leaves the queue under this lock, before it drops its receiver.
-            let _ = next.admit.send(self.period);
+            let _ = next.admit.send(self.add(next.cost));
         }
     }
 
-    /// Notes a client that has been waiting `since` then.
-    fn note_quitter(&mut self, since: Instant, is_dropped: bool) {
+    /// Notes a client that has given up after this time.
+    fn note_quitter(&mut self, timeout: Duration, is_dropped: bool) {
         let (longest, dropped) = self
             .quitters
             .map_or((Duration::ZERO, 0), |it| (it.longest, it.dropped));
-        let (now, timeout) = (Instant::now(), since.elapsed());
         self.dropped += u64::from(is_dropped);
         self.quitters = Some(Quitters {
-            last_at: now,
+            last_at: Instant::now(),
             timeout,
             longest: longest.max(timeout),
             dropped: dropped + u64::from(is_dropped),
@@ -337,27 +355,34 @@ impl Pass {
         self.cost
     }
 
+    pub(super) fn is_of(&self, gate: &Arc<Gate>) -> bool {
+        Arc::ptr_eq(&self.gate, gate)
+    }
+
     /// Corrects its cost, without waiting.
     pub(crate) fn resize(&mut self, cost: usize) {
         let mut state = self.gate.state.lock();
-        if let Some(used) = state.used_in(self.period) {
-            *used = *used - self.cost + cost;
-        }
+        state.resize(self.cost, cost, self.periods);
         self.cost = cost;
         state.admit_waiting();
     }
 
     /// Notes that its client has given up while the request ran.
     pub(crate) fn note_abandoned(&self) {
-        self.gate.state.lock().note_quitter(self.since, false);
+        self.gate.state.lock().note_quitter(self.since.elapsed(), false);
     }
 
-    /// Ends a request whose client turns out to have given up before it was admitted. Older ones have probably gone too, so they are next.
+    /// Ends a request whose client turns out to have given up before it was admitted.
     pub(crate) fn drop_unused(mut self) {
         self.is_unused = true;
         let mut state = self.gate.state.lock();
-        state.note_quitter(self.since, true);
-        state.newest_turns = 0;
+        // Its age is only an upper bound of its timeout. If that counted, each one would make the next one wait longer.
+        let longest = state.quitters.map_or(Duration::MAX, |it| it.longest);
+        if !state.quitters.is_some_and(|it| it.are_outlasted_by(self.since)) {
+            // Those of about its age have probably gone too, and wouldn't be looked at soon.
+            state.newest_turns = 0;
+        }
+        state.note_quitter(self.since.elapsed().min(longest), true);
     }
 }
 
@@ -365,14 +390,14 @@ impl Drop for Pass {
     fn drop(&mut self) {
         // A request that never ran is over quickly, which must not raise the limit.
         let admitted = (!self.is_unused || self.admitted.elapsed() > PERIOD).then_some(self.admitted);
-        self.gate.release(self.cost, self.period, admitted);
+        self.gate.release(self.cost, self.periods, admitted);
     }
 }
 
 impl Place {
     /// Leaves the queue, because the client has gone.
     pub(crate) fn give_up(self) {
-        self.gate.state.lock().note_quitter(self.since, true);
+        self.gate.state.lock().note_quitter(self.since.elapsed(), true);
     }
 }
 
@@ -381,13 +406,13 @@ impl Future for Place {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Pass> {
         // The sender stays in the queue until it is used.
-        let Ok(period) = ready!(Pin::new(&mut self.admitted).poll(cx)) else {
+        let Ok(periods) = ready!(Pin::new(&mut self.admitted).poll(cx)) else {
             return Poll::Pending;
         };
         Poll::Ready(Pass {
             gate: Arc::clone(&self.gate),
             cost: self.cost,
-            period,
+            periods,
             since: self.since,
             admitted: Instant::now(),
             is_unused: false,
@@ -400,9 +425,9 @@ impl Drop for Place {
         let mut state = self.gate.state.lock();
         if state.waiting.remove(&self.number).is_some() {
             state.admit_waiting();
-        } else if let Ok(period) = self.admitted.try_recv() {
+        } else if let Ok(periods) = self.admitted.try_recv() {
             drop(state);
-            self.gate.release(self.cost, period, None);
+            self.gate.release(self.cost, periods, None);
         }
     }
 }

@@ -14,6 +14,7 @@ mod gate;
 pub(crate) mod intake;
 #[cfg(test)]
 mod tests;
+mod window;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,7 +26,7 @@ use self::gate::Gate;
 pub(crate) use self::gate::{Figures, Pass, Place};
 use quorate_base::bounds::{
     ADMITTED_BULK_MAX, ADMITTED_COMMANDS_MAX, ADMITTED_SCRIPT_MICROS_MAX, ADMITTED_TURNS_MAX,
-    LARGE_COMMANDS_BYTES_MAX, SCRIPTS_RUNNING_MAX,
+    ADMITTED_UPLOAD_BYTES_MAX, LARGE_COMMANDS_BYTES_MAX, SCRIPTS_RUNNING_MAX,
 };
 use quorate_cluster::Overload;
 
@@ -49,8 +50,6 @@ pub(crate) struct Work {
     pub scripts: Duration,
     /// The hash of a disputed key on which they will wait for a turn.
     pub turn: Option<u64>,
-    /// Whether they go on with a transaction that has begun. Others may be waiting for its end.
-    pub continues: bool,
 }
 
 /// What the admission remembers of a connection.
@@ -61,6 +60,9 @@ pub(crate) struct Applicant {
     /// The pass with which its open transaction has begun. The first reads take no time, so without it any number of transactions would be
     /// admitted, and their commits can't be made to wait.
     transaction: Option<Pass>,
+    /// Whether that transaction was admitted, and whether for a turn. Others may be waiting for its end, so it doesn't queue for the same again.
+    is_admitted: bool,
+    is_admitted_for_turn: bool,
 }
 
 /// How a run of admitted requests has ended.
@@ -73,7 +75,7 @@ pub(crate) struct Ended {
 }
 
 pub(crate) struct Admission {
-    /// Memory for large requests, from their first bytes to their replies.
+    /// Large requests, from their first bytes to their replies.
     pub uploads: Arc<Gate>,
     commands: Arc<Gate>,
     values: Arc<Gate>,
@@ -90,13 +92,17 @@ type Kind<'a> = (&'static str, &'static str, &'a [Arc<Gate>]);
 impl Admission {
     pub(crate) fn new(threads: usize) -> Admission {
         Admission {
-            uploads: Gate::of_memory(&LARGE_COMMANDS_BYTES_MAX),
-            commands: Gate::of_work(&ADMITTED_COMMANDS_MAX, threads),
-            values: Gate::of_work(&ADMITTED_BULK_MAX, threads),
-            batches: Gate::of_work(&ADMITTED_BULK_MAX, threads),
-            scripts: Gate::of_work(&ADMITTED_SCRIPT_MICROS_MAX, threads),
+            uploads: Gate::new(
+                &ADMITTED_UPLOAD_BYTES_MAX,
+                threads,
+                Some(&LARGE_COMMANDS_BYTES_MAX),
+            ),
+            commands: Gate::new(&ADMITTED_COMMANDS_MAX, threads, None),
+            values: Gate::new(&ADMITTED_BULK_MAX, threads, None),
+            batches: Gate::new(&ADMITTED_BULK_MAX, threads, None),
+            scripts: Gate::new(&ADMITTED_SCRIPT_MICROS_MAX, threads, None),
             // Turns on a key follow each other, however many threads there are.
-            turns: std::array::from_fn(|_| Gate::of_work(&ADMITTED_TURNS_MAX, 1)),
+            turns: std::array::from_fn(|_| Gate::new(&ADMITTED_TURNS_MAX, 1, None)),
             first_replies: AtomicUsize::new(0),
         }
     }
@@ -129,13 +135,13 @@ impl Admission {
         let of_bytes = (work.bytes + replies) / COMMAND_BYTES;
         let micros = usize::try_from(work.scripts.as_micros()).unwrap_or(usize::MAX);
         let cost = work.commands + of_bytes + micros / COMMAND_MICROS;
-        let entered = match work.turn {
+        let entered = match work.turn.filter(|_| !applicant.is_admitted_for_turn) {
             Some(key) => {
                 // It could wait for itself.
                 applicant.transaction = None;
                 self.turns[key as usize % TURN_GATES].enter(1, false, now)
             }
-            None if cost <= LIGHT => self.commands.enter(cost, work.continues, now),
+            None if cost <= LIGHT => self.commands.enter(cost, applicant.is_admitted, now),
             None if micros / COMMAND_MICROS > work.commands + of_bytes => {
                 // However slow they are, as many may run as there are threads for them.
                 let most = ADMITTED_SCRIPT_MICROS_MAX.get() / SCRIPTS_RUNNING_MAX.normal();
@@ -158,8 +164,13 @@ impl Admission {
         }
         if !ended.is_in_transaction {
             applicant.transaction = None;
+            (applicant.is_admitted, applicant.is_admitted_for_turn) = (false, false);
         }
         let pass = pass?;
+        if ended.is_in_transaction {
+            applicant.is_admitted = true;
+            applicant.is_admitted_for_turn |= self.turns.iter().any(|gate| pass.is_of(gate));
+        }
         if applicant.replies.replace(ended.reply_bytes).is_none() {
             let average = |before: usize| before - before.div_ceil(8) + ended.reply_bytes / 8;
             self.first_replies
@@ -187,7 +198,7 @@ impl Admission {
 
     /// The memory that is reserved for large requests.
     pub(crate) fn bytes(&self) -> usize {
-        self.uploads.used()
+        self.uploads.memory()
     }
 
     /// The name, the description and the figures of each kind of work.

@@ -15,14 +15,13 @@ fn work(commands: usize, bytes: usize, script_ms: u64, turn: Option<u64>) -> Wor
         bytes,
         scripts: Duration::from_millis(script_ms),
         turn,
-        continues: false,
     }
 }
 
 fn enter(admission: &Admission, work: &Work) -> Result<Option<Pass>, Place> {
     let mut applicant = Applicant {
         replies: Some(0),
-        transaction: None,
+        ..Applicant::default()
     };
     admission.enter(work, &mut applicant, Instant::now())
 }
@@ -61,14 +60,6 @@ async fn each_kind_of_work_waits_only_for_its_own() {
     assert!(
         matches!(enter(&admission, &Work::default()), Ok(None)),
         "`PING` needs no pass"
-    );
-    let commit = Work {
-        continues: true,
-        ..work(1, 0, 0, None)
-    };
-    assert!(
-        enter(&admission, &commit).is_ok(),
-        "others may wait for this transaction"
     );
     for (mut passes, mut place) in filled {
         assert!(poll!(&mut place).is_pending());
@@ -118,10 +109,56 @@ async fn a_transaction_counts_between_its_round_trips() {
     }
 }
 
+/// `BEGIN` alone needs no pass. The proxy holds all writes behind the `COMMIT` of a closed connection, so that must not queue.
+#[tokio::test(start_paused = true)]
+async fn a_transaction_queues_for_its_first_reads_and_not_again() {
+    let open = Ended {
+        is_in_transaction: true,
+        ..Ended::default()
+    };
+    for turn in [None, Some(1)] {
+        let (admission, mut applicant) = (Admission::new(1), Applicant::default());
+        let read = work(1, 0, 0, turn);
+        let (mut others, _) = fill(&admission, &read);
+        for _ in 0..2 {
+            admission.end(None, &mut applicant, open);
+            let first = admission.enter(&read, &mut applicant, Instant::now());
+            let place = first.err().expect("it waits");
+            others.pop();
+            admission.end(Some(place.await), &mut applicant, open);
+            let last = admission.enter(&read, &mut applicant, Instant::now());
+            admission.end(
+                last.ok().expect("it goes first"),
+                &mut applicant,
+                Ended::default(),
+            );
+            others.extend(fill(&admission, &read).0);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hidden_hang_ups_are_found_soon_after_the_timeout_of_other_clients() {
+    let gate = Gate::new(&ADMITTED_TURNS_MAX, 1, None);
+    let all = ADMITTED_TURNS_MAX.get();
+    let mut running = gate.enter(all, false, Instant::now()).ok();
+    let quitter = queue(&gate, all);
+    advance(TIMEOUT / 20).await;
+    quitter.give_up();
+    for _ in 0..5 {
+        let mut hidden = queue(&gate, all);
+        advance(TIMEOUT / 15).await;
+        let newest = queue(&gate, all);
+        drop(running);
+        (&mut hidden).now_or_never().expect("it is next").drop_unused();
+        running = newest.now_or_never();
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_newest_goes_first_only_while_clients_give_up_and_the_oldest_gets_turns() {
     let order = |has_quitter: bool| {
-        let (gate, all) = (Gate::of_work(&ADMITTED_TURNS_MAX, 1), ADMITTED_TURNS_MAX.get());
+        let (gate, all) = (Gate::new(&ADMITTED_TURNS_MAX, 1, None), ADMITTED_TURNS_MAX.get());
         let first = gate.enter(all, false, Instant::now()).ok();
         let mut places: Vec<_> = (0..19).map(|number| (number, queue(&gate, all))).collect();
         if has_quitter {
@@ -242,6 +279,20 @@ async fn commands_wait_for_room() {
     second.release();
     assert_eq!(admission.bytes(), 2 * LARGE_BYTES + LARGE_BYTES / 8);
     LARGE_COMMANDS_BYTES_MAX.assert_reached();
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_wait_for_capacity_long_before_memory_runs_out() {
+    let (admission, began) = (Admission::new(1), Instant::now());
+    let upload = || reserved(&admission, LARGE_BYTES, LARGE_BYTES);
+    let mut stuck: Vec<_> = std::iter::from_fn(|| upload().now_or_never()).collect();
+    assert_eq!(stuck.len(), 16);
+    ADMITTED_UPLOAD_BYTES_MAX.assert_reached();
+    while let Ok(intake) = tokio::time::timeout(2 * TIMEOUT, upload()).await {
+        stuck.push(intake);
+    }
+    assert_eq!(admission.bytes(), LARGE_COMMANDS_BYTES_MAX.get());
+    assert!(began.elapsed() < 12 * TIMEOUT, "stuck ones count only as memory");
 }
 
 #[tokio::test(start_paused = true)]
