@@ -1,9 +1,10 @@
 //! Sockets: the operating system's TCP, or a simulation's replacement.
 
+use std::future::poll_fn;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -11,6 +12,7 @@ use std::time::Duration;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, tcp};
+use tokio::task::coop::has_budget_remaining;
 
 use super::BoxFuture;
 #[cfg(feature = "server")]
@@ -23,6 +25,8 @@ use quorate_base::limits::{FRAGMENT_BYTES, LISTEN_BACKLOG};
 const KEEPALIVE_PROBES: u32 = 3;
 /// Idle time before the first probe, for connections that this program opens.
 const OUTGOING_KEEPALIVE: Duration = Duration::from_secs(60);
+/// The pause in [`gathered`].
+const GATHERING: Duration = Duration::from_millis(20);
 
 /// A connection that can be read and written.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -94,6 +98,20 @@ pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.set_reuseaddr(true)?;
     socket.bind(address)?;
     socket.listen(LISTEN_BACKLOG)
+}
+
+/// Awaits the next connection of a listener. If none is waiting and its clients `are_giving_up`, some are gathered first. Each retry of
+/// those comes on a new connection, and handling several together takes a third less processor time, which admitted requests need.
+pub async fn gathered<T>(accepting: impl Future<Output = T>, are_giving_up: impl FnOnce() -> bool) -> T {
+    let mut accepting = pin!(accepting);
+    if let Poll::Ready(accepted) = poll_fn(|cx| Poll::Ready(accepting.as_mut().poll(cx))).await {
+        return accepted;
+    }
+    // Without a budget, tokio reports nothing although connections are waiting.
+    if has_budget_remaining() && are_giving_up() {
+        tokio::time::sleep(GATHERING).await;
+    }
+    accepting.await
 }
 
 /// How many connections can wait to be accepted at a port: [`LISTEN_BACKLOG`], or the kernel's limit if that is

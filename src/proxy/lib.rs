@@ -12,6 +12,7 @@
 #![warn(unreachable_pub)]
 
 mod application;
+mod backlog;
 mod buffer;
 mod connection;
 mod crowds;
@@ -38,6 +39,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use backlog::Backlog;
 use connection::Visitors;
 pub use listener::Endpoint;
 use listener::Listener;
@@ -46,7 +48,6 @@ use nodes::Nodes;
 use place::Dialler;
 use quorate_host::{Duplex, Network};
 use unsettled::Unsettled;
-use uploads::Backlog;
 
 /// Time for all connections to end when the proxy stops. Service managers wait for 30 s.
 const STOPPING: Duration = Duration::from_secs(25);

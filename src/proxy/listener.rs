@@ -14,7 +14,7 @@ use tokio::net::{TcpListener, UnixListener, UnixStream, lookup_host};
 use tokio::time::sleep;
 
 use crate::Shared;
-use quorate_host::{Duplex, keep_alive, listen};
+use quorate_host::{Duplex, gathered, keep_alive, listen};
 
 /// Pause after `accept` has failed, as it does without a free descriptor.
 const AGAIN: Duration = Duration::from_millis(100);
@@ -170,7 +170,7 @@ impl Listener {
 
     pub(crate) async fn serve(self, shared: Arc<Shared>) {
         loop {
-            match self.accept().await {
+            match gathered(self.accept(), || shared.backlog.has_quitters()).await {
                 Ok((mut socket, _)) if shared.tasks.len() >= shared.connections_max => {
                     shared.metrics.rejected.add(1);
                     if shared.metrics.rejected.get().is_power_of_two() {

@@ -25,8 +25,8 @@ pub(crate) type Keys = BTreeSet<u64>;
 pub(crate) const ANY_KEY: u64 = 0;
 
 /// Commands without keys that write no data. The libraries' handshakes consist of these.
-const HARMLESS: &str = "auth client command discard echo exec hello info multi ping psubscribe punsubscribe quit readonly reset role select \
-                        sentinel ssubscribe subscribe sunsubscribe time unsubscribe unwatch watch";
+const HARMLESS: &str = "auth begin client command discard echo exec hello info multi ping psubscribe punsubscribe quit readonly reset role \
+                        rollback select sentinel ssubscribe subscribe sunsubscribe time unsubscribe unwatch watch";
 
 /// The complete requests at the start of these bytes.
 pub(crate) struct Requests {
@@ -211,6 +211,7 @@ mod tests {
                 false,
             ),
             ("MULTI\r\nGET a\r\nEXEC\r\n\r\n", false),
+            ("BEGIN PINNED\r\nGET a\r\nROLLBACK\r\n", false),
             ("GET a\r\n*2\r\n$4\r\nINCR\r\n", false),
             ("MULTI\r\nINCR a\r\nEXEC\r\n", true),
             ("EVAL return 0\r\n", true),

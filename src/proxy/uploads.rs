@@ -6,28 +6,25 @@
 //! ```
 //!
 //! Reading requests whose applications will give up would take all of the proxy's time under overload. But the end of the stream is hidden
-//! meanwhile. So a request is left unread only after a `WAIT`, for itself or lately for another one.
+//! meanwhile. So a request is left unread only after a `WAIT`, for itself or lately for another one, and only for a while. Otherwise each
+//! closed connection would keep its socket's buffers until its turn, and then the node's room for a round trip.
 
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::backlog::Backlog;
 use crate::requests::begins_large;
 
 /// The first piece of a large request. It is too large to be sent again, so the next step stays at the node that has made room.
 const OPENING_BYTES: usize = 8 << 10;
-/// After a `WAIT`, new large requests are expected to get one for this long.
-const EXPECTED: Duration = Duration::from_secs(2);
-
-/// Until when large requests are expected to wait.
-#[derive(Default)]
-pub(crate) struct Backlog(Mutex<Option<Instant>>);
 
 /// The large request of a connection.
 #[derive(Default)]
 pub(crate) struct Upload {
     stage: Stage,
+    /// When the last one has begun, until it is answered.
+    began: Option<Instant>,
     /// Since when it is left unread.
     held_since: Option<Instant>,
     /// For how long the last one was, until it is answered.
@@ -51,8 +48,8 @@ impl Upload {
             && queued.len() > OPENING_BYTES
             && begins_large(queued)
         {
-            self.stage = Stage::Begun;
-            self.held_since = backlog.0.lock().filter(|until| now < *until).map(|_| now);
+            (self.stage, self.began) = (Stage::Begun, Some(now));
+            self.held_since = backlog.has_uploads(now).then_some(now);
         }
     }
 
@@ -73,7 +70,7 @@ impl Upload {
         match (self.stage, waits) {
             (Stage::Announced, true) => {
                 self.held_since.get_or_insert(now);
-                *backlog.0.lock() = Some(now + EXPECTED);
+                backlog.note_waiting_upload(now);
             }
             (Stage::Announced, false) => {
                 self.stage = Stage::None;
@@ -85,15 +82,27 @@ impl Upload {
 
     /// To be called when requests have got their replies.
     pub(crate) fn note_progress(&mut self) {
-        self.unread_for = Duration::ZERO;
+        (self.began, self.unread_for) = (None, Duration::ZERO);
     }
 
-    pub(crate) fn is_held(&self) -> bool {
-        self.held_since.is_some()
+    /// To be called when the application gives up, unless that may have been hidden.
+    pub(crate) fn note_timeout(&self, backlog: &Backlog, now: Instant) {
+        if let Some(began) = self.began {
+            backlog.note_upload_timeout(now - began);
+        }
+    }
+
+    /// Until when the request is left unread at most.
+    pub(crate) fn held_until(&self, backlog: &Backlog) -> Option<Instant> {
+        self.held_since.map(|since| since + backlog.unread_time())
+    }
+
+    pub(crate) fn is_held(&self, backlog: &Backlog, now: Instant) -> bool {
+        self.held_until(backlog).is_some_and(|until| now < until)
     }
 
     /// For how long the end of the stream may have been hidden.
-    pub(crate) fn unread_for(&self) -> Duration {
-        self.unread_for
+    pub(crate) fn unread_for(&self, now: Instant) -> Duration {
+        self.held_since.map_or(self.unread_for, |since| now - since)
     }
 }

@@ -22,7 +22,7 @@ use crate::session::Session;
 use crate::shared::Shared;
 use quorate_cluster::Node;
 use quorate_host::files::{self, Caller, Throttle};
-use quorate_host::{Listener, Stream};
+use quorate_host::{Listener, Stream, gathered};
 
 /// Pause after a failed `accept`, for example for lack of file descriptors, before the next one.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -119,7 +119,7 @@ impl Accepting {
             let accepted = tokio::select! {
                 biased;
                 () = self.shared.stopping.cancelled() => return,
-                accepted = listener.accept() => accepted,
+                accepted = gathered(listener.accept(), || self.shared.admission.overload().is_some()) => accepted,
             };
             let (stream, address) = match accepted {
                 Ok(accepted) => accepted,

@@ -74,10 +74,16 @@ impl Connection {
         let heard_at = self.application.heard_at;
         let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP
             || now >= heard_at + GAVE_UP_READING
-            || self.upload.unread_for() >= GAVE_UP;
+            || self.upload.unread_for(now) >= GAVE_UP;
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
         if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
         {
+            if self.waits_for_admission() {
+                self.shared.backlog.note_quitter(now);
+            }
+            if now >= heard_at + GAVE_UP {
+                self.upload.note_timeout(&self.shared.backlog, now);
+            }
             return Err(End::Closed);
         }
         self.phase = Phase::Draining(now);

@@ -152,7 +152,8 @@ impl Connection {
         }
         let (sent, backlog) = (self.session.sent.len(), &self.shared.backlog);
         self.upload.look(sent, &self.application.queued, backlog, now);
-        if self.takes_requests(now) && !self.upload.is_held() && self.application.receive(cx, now) {
+        if self.takes_requests(now) && !self.upload.is_held(backlog, now) && self.application.receive(cx, now)
+        {
             // A step costs a round to the disks, so it gets all that is there.
             self.check_memory()?;
             return if self.application.has_ended {
@@ -179,6 +180,10 @@ impl Connection {
             ..
         } = &self.session;
         *is_open && !sent.is_empty() || *has_more || !self.application.queued.is_empty()
+    }
+
+    fn waits_for_admission(&self) -> bool {
+        matches!(&self.way, Way::Linked(lane) if lane.queued == Queued::Waits)
     }
 
     fn take_from_node(&mut self, cx: &mut Context<'_>, now: Instant) -> Result<bool, End> {
@@ -321,11 +326,12 @@ impl Connection {
     }
 
     fn give_to_node(&mut self, cx: &mut Context<'_>, now: Instant) -> bool {
-        let waits = matches!(&self.way, Way::Linked(lane) if lane.queued == Queued::Waits);
+        let waits = self.waits_for_admission();
         if !self.session.is_open {
-            let was_held = self.upload.is_held();
-            self.upload.note_answer(waits, &self.shared.backlog, now);
-            if was_held && !self.upload.is_held() {
+            let backlog = &self.shared.backlog;
+            let was_held = self.upload.is_held(backlog, now);
+            self.upload.note_answer(waits, backlog, now);
+            if was_held && !self.upload.is_held(backlog, now) {
                 // The application may have gone, which shows only behind the rest.
                 return true;
             }
@@ -442,6 +448,7 @@ impl Connection {
         let others = [
             Some(silent_at),
             self.application.reads_ahead_at(),
+            self.upload.held_until(&self.shared.backlog),
             self.check_deadlines(now)?,
         ];
         let next = others
