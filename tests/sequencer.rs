@@ -2,7 +2,7 @@
 //!
 //! | line | meaning |
 //! |---|---|
-//! | `NAME: REQUEST` | a request arrives: commands, `joined COMMANDS`, `prepare N COMMANDS`, `commit N`, `watched KEY COMMANDS`, `whole COMMANDS` or `in MS COMMANDS` |
+//! | `NAME: REQUEST` | a request arrives: commands, `joined COMMANDS`, `prepare N COMMANDS`, `commit N`, `watched KEY COMMANDS`, `whole COMMANDS`, `bulky KEYS` or `in MS COMMANDS` |
 //! | `> a b \| c=Read` | the queue is examined: `a` and `b` make the next entry, which is applied, and `c` waits for a read |
 //! | `blocked KEY N` | so many clients wait for this list |
 //! | `reserve MS` | a script that has read all keys reserves the shard |
@@ -101,6 +101,10 @@ impl Leader {
             ["whole", ref text @ ..] => run_if(&text.join(" "), &[Condition::Whole { version: 0 }]),
             ["in", time, ref text @ ..] => {
                 run_if(&text.join(" "), &[Condition::At(self.talk.now + number(time))])
+            }
+            ["bulky", count] => {
+                let keys = (0..number(count)).map(|key| format!(" k{key}"));
+                each(&["DEL", keys.collect::<String>().trim()], Terms::default())
             }
             ["joined", ref text @ ..] => each(text, RequestOption::Yield(Yield::Joined).into()),
             _ => each(words, Terms::default()),
@@ -237,6 +241,28 @@ fn requests_go_in_the_order_of_their_arrival() {
         b: prepare 1 SET l 1
         c: watched k SET k 2
         > a b c
+    ",
+    );
+}
+
+#[test]
+fn an_entry_takes_few_bulky_requests_while_light_ones_come() {
+    converse(
+        "
+        a: bulky 700
+        b: bulky 700
+        > a b
+        c: bulky 700
+        d: bulky 300
+        e: bulky 300
+        f: bulky 700
+        light: SET k 1
+        > c light | d=Share e=Share f=Share
+        g: bulky 700
+        > d e | f=Share g=Share
+        after 500
+        > f g
+        waited f Share 500
     ",
     );
 }

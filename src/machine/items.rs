@@ -14,8 +14,12 @@ use quorate_base::limits::LONG_WORK_ITEMS;
 /// Whether these commands and conditions take long.
 #[must_use]
 pub fn are_long(commands: &[Command], conditions: &[Condition]) -> bool {
+    named_items(commands, conditions) > LONG_WORK_ITEMS
+}
+
+fn named_items(commands: &[Command], conditions: &[Condition]) -> usize {
     let items = commands.iter().map(Command::items);
-    items.fold(conditions.len(), usize::saturating_add) > LONG_WORK_ITEMS
+    items.fold(conditions.len(), usize::saturating_add)
 }
 
 impl Scope {
@@ -45,6 +49,16 @@ impl SlotStep {
 }
 
 impl Request {
+    /// The items in a client's commands and conditions. `None` for the cluster's own requests.
+    #[must_use]
+    pub fn client_items(&self) -> Option<usize> {
+        match &self.body {
+            Body::Run { commands, terms, .. } => Some(named_items(commands, &terms.conditions)),
+            Body::Prepare(prepare) => Some(named_items(&prepare.commands, &prepare.terms.conditions)),
+            _ => None,
+        }
+    }
+
     /// Whether it takes long.
     #[must_use]
     pub fn is_long(&self) -> bool {

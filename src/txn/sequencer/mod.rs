@@ -8,6 +8,7 @@
 //!
 //! | [`Hold`] | who waits | for what | at most | details |
 //! |---|---|---|---|---|
+//! | `Share` | a bulky request, while light ones come | a log entry with few others of its kind | one entry for each before it | `shares.rs` |
 //! | `Time` | a commit with `Condition::At`, or an awaited `SharedTime` | the time as of which it runs | [`TIMED_WAIT_MS`] | below |
 //! | `Turn` | a plain write | transactions that take turns on its keys | a second, and then one turn | `turns.rs` |
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
@@ -42,12 +43,14 @@
 
 mod claims;
 mod precedence;
+mod shares;
 mod turns;
 
 use std::time::Duration;
 
 pub use self::claims::{Claimant, KeyClaim, LockedReads};
 use self::precedence::Behind;
+use self::shares::Shares;
 pub use self::turns::{Holder, Turns};
 use quorate_base::bounds::BATCH_REQUESTS_MAX;
 use quorate_base::limits::TIMED_WAIT_MS;
@@ -65,6 +68,7 @@ const LOOK: Duration = Duration::from_millis(1);
 /// Why a request waits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hold {
+    Share,
     Time,
     Turn,
     Read,
@@ -78,6 +82,7 @@ impl Hold {
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
+            Hold::Share => "wait for large requests",
             Hold::Time => "wait for its time",
             Hold::Turn => "wait for a turn",
             Hold::Read => "wait for a read",
@@ -142,6 +147,8 @@ struct Queued<T> {
     item: T,
     arrived: Duration,
     priority: Priority,
+    /// Its items, if it is bulky.
+    bulk: usize,
     wait: Option<Wait>,
     behind: Option<Box<Behind>>,
 }
@@ -166,6 +173,7 @@ impl<T: Sequenced> Queued<T> {
 /// only so that the caller needn't keep the group's state locked while it asks for memory.
 pub struct Sequencer<T> {
     queue: Vec<Queued<T>>,
+    shares: Shares,
     /// These are of the last [`Sequencer::examine`].
     now: Duration,
     has_blocked_clients: bool,
@@ -177,6 +185,7 @@ impl<T> Default for Sequencer<T> {
     fn default() -> Self {
         Sequencer {
             queue: Vec::new(),
+            shares: Shares::default(),
             now: Duration::ZERO,
             has_blocked_clients: false,
             are_locks_awaited: false,
@@ -197,6 +206,7 @@ impl<T: Sequenced> Sequencer<T> {
         view.turns.begin_examining(view.next_entry, now);
         self.queue.extend(arrived.map(|item| Queued {
             priority: priority_of(item.request(), view.turns, self.has_blocked_clients),
+            bulk: self.shares.note_arrival(item.request(), now),
             item,
             arrived: now,
             wait: None,
@@ -211,12 +221,19 @@ impl<T: Sequenced> Sequencer<T> {
         let last = preview
             .as_ref()
             .and_then(|_| self.queue.iter().rposition(may_stop));
+        self.shares.begin_entry(now);
         for (at, one) in self.queue.iter_mut().enumerate() {
             // These have passed all other holds, and the leader has written into them already.
-            if !matches!(one.hold(), Some(Hold::Memory | Hold::Piggyback)) {
-                let obstacle = obstacle_to(one, &mut view, preview.as_mut().filter(|_| Some(at) <= last));
-                one.set(obstacle, now);
+            if matches!(one.hold(), Some(Hold::Memory | Hold::Piggyback)) {
+                continue;
             }
+            let obstacle = if one.bulk > 0 && one.priority == Priority::Usual && self.shares.is_full() {
+                Some((Hold::Share, now + LOOK))
+            } else {
+                obstacle_to(one, &mut view, preview.as_mut().filter(|_| Some(at) <= last))
+            };
+            self.shares.take(if obstacle.is_none() { one.bulk } else { 0 });
+            one.set(obstacle, now);
         }
         view.turns.end_examining();
     }
@@ -306,10 +323,10 @@ impl<T: Sequenced> Sequencer<T> {
         self.holds(Hold::Piggyback)
     }
 
-    /// Whether holds follow from the applied state, so that no earlier entry may be in flight when the queue is examined.
+    /// Whether no earlier entry may be in flight when the queue is examined: holds follow from the applied state, or wait for that entry.
     #[must_use]
     pub fn depends_on_state(&self) -> bool {
-        self.has_blocked_clients || self.holds(Hold::Memory)
+        self.has_blocked_clients || self.holds(Hold::Memory) || self.holds(Hold::Share)
     }
 
     /// The time of the next timed commit. No entry may have a later one yet.
