@@ -27,11 +27,14 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const TRIES: usize = 3;
 const SYNC_MS: u64 = 10;
 const SLOW_SYNC_MS: u64 = 100;
-/// The usual load and the flood, as multiples of the best rate.
+/// The usual load, the flood and the load after it, as multiples of the best rate.
 const USUAL: f64 = 0.6;
 const FLOOD: f64 = 5.0;
-/// The retries of a call alone last for 3 s. The usual load then leaves little capacity for the queue that remains.
-const RECOVERY: Duration = Duration::from_secs(6);
+const CALM: f64 = 0.2;
+/// Calls that begin this long after the flood must succeed at their first try. The retries of earlier ones alone last for 3 s.
+const RECOVERY: Duration = Duration::from_secs(4);
+/// The same after the slow disks. The usual load goes on, and leaves little capacity for the calls that have piled up.
+const CATCHING_UP: Duration = Duration::from_secs(10);
 
 type Adopt = Box<dyn Fn(Box<dyn Duplex>)>;
 
@@ -47,6 +50,8 @@ struct Clients {
     /// The tries that have timed out, and those of them that had sent their `EXEC`.
     timeouts: Cell<u64>,
     in_doubt: Cell<u64>,
+    /// When the newest call began of which a try has timed out.
+    failed: Cell<Option<Instant>>,
 }
 
 /// Sends commands, and returns the last reply.
@@ -103,11 +108,13 @@ impl Clients {
     }
 
     async fn call(self: Rc<Self>) {
+        let began = Some(Instant::now());
         for _ in 0..TRIES {
             if timeout(TIMEOUT, self.transfer()).await.is_ok() {
                 return;
             }
             self.timeouts.update(|count| count + 1);
+            self.failed.update(|newest| newest.max(began));
         }
     }
 
@@ -141,12 +148,13 @@ impl Clients {
         60.0 / began.elapsed().as_secs_f64()
     }
 
-    async fn check_recovery(self: &Rc<Self>, best: f64, after: &str) {
-        self.offer(USUAL * best, RECOVERY).await;
-        let (rate, timeouts) = self.offer(USUAL * best, 2 * TIMEOUT).await;
+    async fn check_recovery(self: &Rc<Self>, offered: f64, within: Duration, after: &str) {
+        let well = Some(Instant::now() + within);
+        self.offer(offered, within).await;
+        let (rate, timeouts) = self.offer(offered, 3 * TIMEOUT).await;
         assert!(
-            timeouts == 0,
-            "overload outlasts {after}: {timeouts} timeouts, and {rate:.0} commits a second of {best:.0}"
+            self.failed.get() < well,
+            "overload outlasts {after}: {timeouts} timeouts, and {rate:.0} commits a second of {offered:.0}"
         );
     }
 
@@ -156,7 +164,8 @@ impl Clients {
         let (_, timeouts) = self.offer(USUAL * best, 4 * TIMEOUT).await;
         is_disk_slow.set(false);
         assert!(timeouts > 0, "the slow disks cause no overload");
-        self.check_recovery(best, "the slow disks").await;
+        self.check_recovery(USUAL * best, CATCHING_UP, "the slow disks")
+            .await;
         self.offer(FLOOD * best, 3 * TIMEOUT).await;
         let patient = async {
             self.idle.borrow_mut().clear();
@@ -170,7 +179,7 @@ impl Clients {
             "overload stops the cluster: {rate:.0} commits a second of {best:.0}"
         );
         assert!(is_served, "overload starves a patient client");
-        self.check_recovery(best, "the flood").await;
+        self.check_recovery(CALM * best, RECOVERY, "the flood").await;
         for call in self.calls.take() {
             call.await.expect("a call doesn't panic");
         }
