@@ -324,3 +324,27 @@ reads!(Stream);
 reads!(ReadHalf);
 writes!(Stream);
 writes!(WriteHalf);
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::mpsc::unbounded_channel;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_are_gathered_only_while_clients_give_up_and_none_is_waiting() {
+        let soon = Duration::from_millis(1);
+        for (are_giving_up, expected) in [(false, soon), (true, GATHERING)] {
+            let began = Instant::now();
+            gathered(sleep(soon), || are_giving_up).await;
+            assert_eq!(began.elapsed(), expected);
+        }
+        let ((connect, mut waiting), began) = (unbounded_channel(), Instant::now());
+        (0..1000).for_each(|number| connect.send(number).expect("it listens"));
+        while !waiting.is_empty() {
+            gathered(waiting.recv(), || true).await;
+        }
+        assert_eq!(began.elapsed(), Duration::ZERO);
+    }
+}

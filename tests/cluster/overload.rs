@@ -113,6 +113,20 @@ fn so_does_that_of_the_proxy_which_has_no_step_to_abandon() {
     assert_eq!(proxy.metric("abandoned_steps_total"), 0);
 }
 
+/// Otherwise closed connections pile up, until their sockets have all of the kernel's memory for TCP.
+#[test]
+fn the_proxy_finds_a_hang_up_behind_a_large_write_before_its_turn() {
+    let nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&[nodes.address(1)], &[]);
+    let uploads = |name: &str| metric(&nodes, 1, &format!("quorate_admission_{name}{{kind=\"uploads\"}}"));
+    let (mut hogs, mut quitter) = (Hogs::at(&nodes), at_node_1(&proxy));
+    quitter.send(&set("k")).expect("it is sent");
+    hogs.until("it waits", || uploads("waiting") == Some(1));
+    drop(quitter);
+    hogs.until("it is dropped", || uploads("dropped_total") == Some(1));
+    assert_eq!(proxy.metric("abandoned_steps_total"), 0);
+}
+
 /// The proxy may hold an upload back behind the write of a closed connection. If that waited for its ticket, both would wait for a minute.
 #[test]
 fn an_upload_that_pauses_at_the_proxy_leaves_its_memory_to_others() {

@@ -2,8 +2,8 @@
 //! they run the requests that have arrived together.
 //!
 //! ```text
-//!  socket ─▶ large? wait for memory (`intake`) ─▶ requests ─▶ wait at the `gate` of their kind ─▶ run, here and at other nodes ─▶ replies
-//!                                                                   └─ the client hangs up ─▶ dropped; nothing has run
+//!  socket ─▶ large? wait for a ticket (`intake`) ─▶ requests ─▶ wait at the `gate` of their kind ─▶ run, here and at other nodes ─▶ replies
+//!                                                                     └─ the client hangs up ─▶ dropped; nothing has run
 //! ```
 //!
 //! A request counts until it is answered. So what this node forwards is limited too, and a slow leader makes requests wait here, where
