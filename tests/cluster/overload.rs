@@ -118,7 +118,13 @@ fn so_does_that_of_the_proxy_which_has_no_step_to_abandon() {
 fn the_proxy_finds_a_hang_up_behind_a_large_write_before_its_turn() {
     let nodes = Nodes::start(|text| text);
     let proxy = Proxy::start(&[nodes.address(1)], &[]);
-    let uploads = |name: &str| metric(&nodes, 1, &format!("quorate_admission_{name}{{kind=\"uploads\"}}"));
+    let uploads = |name: &str| {
+        metric(
+            &nodes,
+            1,
+            &format!("quorate_admission_{name}{{kind=\"uploads\"}}"),
+        )
+    };
     let (mut hogs, mut quitter) = (Hogs::at(&nodes), at_node_1(&proxy));
     quitter.send(&set("k")).expect("it is sent");
     hogs.until("it waits", || uploads("waiting") == Some(1));

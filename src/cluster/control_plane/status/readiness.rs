@@ -7,11 +7,18 @@ use quorate_base::{GroupId, NodeId};
 /// nodes, and a load balancer must not remove the whole cluster because of one of them. Shards without slots don't count.
 #[derive(Debug, Clone)]
 pub struct Readiness {
-    /// It can serve, and isn't [drained](crate::findings::Usable::is_drained).
-    pub is_ready: bool,
     pub can_serve: bool,
     /// Groups that this node cannot use: [`Node::leader`] knows none for them.
     pub lost: Vec<GroupId>,
+}
+
+impl Readiness {
+    /// Whether the node can serve, and isn't [drained](crate::findings::Usable::is_drained). That judges all members, which would take too
+    /// long for each new connection.
+    #[must_use]
+    pub fn is_ready(&self, node: &Node) -> bool {
+        self.can_serve && !node.usable().is_drained(node.id())
+    }
 }
 
 /// Whether a group has too few replicas on linked nodes for a majority. Such a group stays without a leader until more nodes are up.
@@ -44,9 +51,5 @@ pub fn readiness(node: &Node) -> Readiness {
         lost.iter().filter(is_used).count(),
     );
     let can_serve = without * 2 <= shards && without < shards;
-    Readiness {
-        is_ready: can_serve && !node.usable().is_drained(node.id()),
-        can_serve,
-        lost,
-    }
+    Readiness { can_serve, lost }
 }

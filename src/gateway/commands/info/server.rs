@@ -180,7 +180,7 @@ pub(crate) fn quorate(source: &Source<'_>) -> Vec<Line> {
         line("leads", leads),
         line("in_line", node.in_line()),
         line("refilling", u8::from(status.report.refilling)),
-        line("ready", u8::from(readiness.is_ready)),
+        line("ready", u8::from(readiness.is_ready(node))),
         line("groups_without_leader", readiness.lost.len()),
         line("clock_off_seconds", status.report.clock_off_s.unwrap_or(0)),
         line("health", status.verdict.in_words()),

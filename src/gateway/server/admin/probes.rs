@@ -68,7 +68,7 @@ async fn started(State(admin): State<Admin>) -> Result<&'static str, Unavailable
 /// "ready", if the node is, then a line for each finding.
 async fn ready(State(admin): State<Admin>) -> Result<String, Unavailable> {
     let node = admin.node()?;
-    let (is_ready, found) = (readiness(node).is_ready, lines(&verdict(node)));
+    let (is_ready, found) = (readiness(node).is_ready(node), lines(&verdict(node)));
     if admin.shared.stopping.is_cancelled() {
         Err(unavailable("the node is stopping"))
     } else if !is_ready {

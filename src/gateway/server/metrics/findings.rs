@@ -10,7 +10,7 @@ pub(crate) fn write(page: &mut Page, node: &Node, status: &NodeStatus) {
     page.gauge(
         "quorate_ready",
         "1 if clients can be served here",
-        u8::from(readiness.is_ready),
+        u8::from(readiness.is_ready(node)),
     );
     page.gauge(
         "quorate_groups_without_leader",
