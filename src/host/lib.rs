@@ -56,8 +56,8 @@ use std::{io, panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 pub use chance::{generator, is_simulated, random_u64, simulate};
 pub use net::{
-    Duplex, Listener, Network, ReadHalf, SimulatedListener, Stream, Tcp, WriteHalf, backlog, gathered,
-    keep_alive, listen,
+    Duplex, GATHERING, Listener, Network, ReadHalf, SimulatedListener, Stream, Tcp, WriteHalf, backlog,
+    gathered, keep_alive, listen,
 };
 pub use tasks::{BoxFuture, gate_tasks, requeue, spawn, spawn_unless_ending};
 #[cfg(feature = "server")]

@@ -26,7 +26,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// Idle time before the first probe, for connections that this program opens.
 const OUTGOING_KEEPALIVE: Duration = Duration::from_secs(60);
 /// The pause in [`gathered`].
-const GATHERING: Duration = Duration::from_millis(20);
+pub const GATHERING: Duration = Duration::from_millis(20);
 
 /// A connection that can be read and written.
 pub trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

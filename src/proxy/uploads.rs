@@ -101,8 +101,9 @@ impl Upload {
         self.held_until(backlog).is_some_and(|until| now < until)
     }
 
-    /// For how long the end of the stream may have been hidden.
-    pub(crate) fn unread_for(&self, now: Instant) -> Duration {
-        self.held_since.map_or(self.unread_for, |since| now - since)
+    /// For how long the end of the stream may have been hidden. Under overload, that includes the time that the proxy has needed for reading.
+    pub(crate) fn unread_for(&self, backlog: &Backlog, now: Instant) -> Duration {
+        let since = self.began.filter(|_| backlog.has_quitters()).or(self.held_since);
+        since.map_or(self.unread_for, |since| now - since)
     }
 }

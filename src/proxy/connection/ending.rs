@@ -10,7 +10,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use super::{Connection, Way};
 use crate::requests::{Requests, first_blocking, mutes, written_keys};
@@ -74,13 +74,10 @@ impl Connection {
         let heard_at = self.application.heard_at;
         let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP
             || now >= heard_at + GAVE_UP_READING
-            || self.upload.unread_for(now) >= GAVE_UP;
+            || self.upload.unread_for(&self.shared.backlog, now) >= GAVE_UP;
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
         if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
         {
-            if self.waits_for_admission() {
-                self.shared.backlog.note_quitter(now);
-            }
             if now >= heard_at + GAVE_UP {
                 self.upload.note_timeout(&self.shared.backlog, now);
             }
@@ -205,6 +202,11 @@ impl Connection {
     }
 
     pub(super) async fn end(mut self, end: End) {
+        // Without an open step, nothing of this connection can run meanwhile.
+        if self.application.has_ended && self.waits_for_admission() && !self.session.is_open {
+            self.application.queued.clear();
+            sleep_until(self.shared.backlog.note_quitter(Instant::now())).await;
+        }
         let is_in_doubt = !matches!(end, End::Ended) && self.session.is_in_doubt();
         let abandons = is_in_doubt && !matches!(end, End::Failed(_));
         // Before the application hears of the end, so that its next write waits.

@@ -109,6 +109,8 @@ pub(crate) struct Pass {
     periods: Periods,
     since: Instant,
     admitted: Instant,
+    /// From when its latency counts.
+    began: Instant,
     is_unused: bool,
 }
 
@@ -165,6 +167,7 @@ impl Gate {
                 periods: state.add(cost),
                 since: now,
                 admitted: now,
+                began: now,
                 is_unused: false,
             });
         }
@@ -200,12 +203,12 @@ impl Gate {
         }
     }
 
-    fn release(&self, cost: usize, periods: Periods, admitted: Option<Instant>) {
+    fn release(&self, cost: usize, periods: Periods, began: Option<Instant>) {
         let mut state = self.state.lock();
         let has_counted = state.resize(cost, 0, periods);
-        if let Some(admitted) = admitted.filter(|_| has_counted && state.quitters.is_some()) {
+        if let Some(began) = began.filter(|_| has_counted && state.quitters.is_some()) {
             let work = state.work_of(cost);
-            state.adapt(work, admitted.elapsed());
+            state.adapt(work, began.elapsed());
         }
         state.admit_waiting();
     }
@@ -359,6 +362,11 @@ impl Pass {
         Arc::ptr_eq(&self.gate, gate)
     }
 
+    /// Notes that an upload is complete. Until then its client or the proxy has been the bottleneck, which a lower limit wouldn't relieve.
+    pub(crate) fn note_arrival(&mut self) {
+        self.began = Instant::now();
+    }
+
     /// Corrects its cost, without waiting.
     pub(crate) fn resize(&mut self, cost: usize) {
         let mut state = self.gate.state.lock();
@@ -389,8 +397,8 @@ impl Pass {
 impl Drop for Pass {
     fn drop(&mut self) {
         // A request that never ran is over quickly, which must not raise the limit.
-        let admitted = (!self.is_unused || self.admitted.elapsed() > PERIOD).then_some(self.admitted);
-        self.gate.release(self.cost, self.periods, admitted);
+        let began = (!self.is_unused || self.began.elapsed() > PERIOD).then_some(self.began);
+        self.gate.release(self.cost, self.periods, began);
     }
 }
 
@@ -409,12 +417,14 @@ impl Future for Place {
         let Ok(periods) = ready!(Pin::new(&mut self.admitted).poll(cx)) else {
             return Poll::Pending;
         };
+        let now = Instant::now();
         Poll::Ready(Pass {
             gate: Arc::clone(&self.gate),
             cost: self.cost,
             periods,
             since: self.since,
-            admitted: Instant::now(),
+            admitted: now,
+            began: now,
             is_unused: false,
         })
     }

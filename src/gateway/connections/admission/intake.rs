@@ -103,6 +103,7 @@ impl Intake {
         if let Some(mut ticket) = self.arriving.take() {
             if let Some(pass) = &mut ticket.pass {
                 pass.resize(ticket.bytes);
+                pass.note_arrival();
             }
             self.arrived = Some(ticket);
         }

@@ -126,6 +126,7 @@ impl Session {
                 .enter(unfinished, false, Instant::now())
                 .map(Some)
         } else if !is_ticket && steps.queueing.pass.is_none() {
+            steps.queueing.ticket.iter_mut().for_each(Pass::note_arrival);
             let work = self.work_of(&steps.unconsumed.requests()[steps.state.queued..][..count]);
             admission.enter(&work, &mut self.applicant, Instant::now())
         } else {
