@@ -85,9 +85,9 @@ impl Upload {
         (self.began, self.unread_for) = (None, Duration::ZERO);
     }
 
-    /// To be called when the application gives up, unless that may have been hidden.
-    pub(crate) fn note_timeout(&self, backlog: &Backlog, now: Instant) {
-        if let Some(began) = self.began {
+    /// To be called when the application gives up. Unless it was silent for most of its wait, it may have done so long before.
+    pub(crate) fn note_timeout(&self, backlog: &Backlog, heard_at: Instant, now: Instant) {
+        if let Some(began) = self.began.filter(|&began| now - heard_at > heard_at - began) {
             backlog.note_upload_timeout(now - began);
         }
     }

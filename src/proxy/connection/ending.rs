@@ -78,9 +78,7 @@ impl Connection {
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
         if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
         {
-            if now >= heard_at + GAVE_UP {
-                self.upload.note_timeout(&self.shared.backlog, now);
-            }
+            self.upload.note_timeout(&self.shared.backlog, heard_at, now);
             return Err(End::Closed);
         }
         self.phase = Phase::Draining(now);
