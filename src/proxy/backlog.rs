@@ -52,6 +52,11 @@ impl Backlog {
         self.0.lock().closing_at.is_some_and(|at| at.elapsed() < EXPECTED)
     }
 
+    /// Whether there is any sign of an overload.
+    pub(crate) fn is_there(&self) -> bool {
+        self.has_quitters() || self.has_uploads(Instant::now())
+    }
+
     /// Notes after how long an application has given up a large request that was read.
     pub(crate) fn note_upload_timeout(&self, timeout: Duration) {
         let mut state = self.0.lock();

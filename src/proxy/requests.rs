@@ -192,6 +192,12 @@ pub(crate) fn mutes(sent: &[u8], queued: &[u8]) -> bool {
         .any(|request| request.len() == 3 && request.join(&b' ').eq_ignore_ascii_case(b"client reply off"))
 }
 
+/// Whether these requests may block, or pop elements that have to be put back if nobody gets them.
+pub(crate) fn takes_elements(bytes: &[u8]) -> bool {
+    let mut specs = Requests::of(&[bytes]).filter_map(|request| commands::find(&request[0]));
+    specs.any(|spec| spec.waiting().is_some() || spec.name.contains("pop"))
+}
+
 /// The command of the first request, if it is one that may block.
 pub(crate) fn first_blocking(sent: &[u8], queued: &[u8]) -> Option<&'static Spec> {
     let first = first_ones(sent, queued).next();

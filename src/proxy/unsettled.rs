@@ -21,6 +21,8 @@ use quorate_host::lanes::Purpose;
 
 /// After this time the cluster may have forgotten a step.
 const REMEMBERED: Duration = Duration::from_secs(600);
+/// Under overload, the step of a closed connection gets this time to end by itself.
+const FINISHING: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 struct Tickets {
@@ -95,8 +97,14 @@ impl Ticket {
         })
     }
 
-    /// Has a node settle the session's open step. It begins at the address that has got the step last.
-    pub(crate) async fn abandon(self, session: &mut Session, address: String) {
+    /// Has a node settle the session's open step. It begins at the address that has got the step last. With its `lane`, the step may
+    /// finish instead.
+    pub(crate) async fn settle(self, session: &mut Session, lane: Option<Box<NodeLane>>, address: String) {
+        if let Some(lane) = lane
+            && finishes(lane).await
+        {
+            return;
+        }
         self.shared.metrics.abandoned.add(1);
         settle(&self.shared.nodes, session, address).await;
     }
@@ -112,6 +120,24 @@ impl Drop for Ticket {
             ticket.cancel();
         }
     }
+}
+
+/// Returns whether the open step of a lane ends soon. That settles it too: after its `DONE`, each copy has committed or never will.
+///
+/// Abandoning it sends it again, and takes an entry in every group. Under overload, the writes that wait for that would time out in turn.
+async fn finishes(mut lane: Box<NodeLane>) -> bool {
+    let done = async {
+        loop {
+            while let Some(frame) = Frame::first(&lane.input)? {
+                if frame.kind == b"DONE" {
+                    return Ok::<_, String>(());
+                }
+                lane.input.remove(frame.bytes);
+            }
+            lane.exchange().await?;
+        }
+    };
+    matches!(timeout(FINISHING, done).await, Ok(Ok(())))
 }
 
 /// Makes sure that a node gets a step of a closed connection, which confirms the loans of the one before. `lane` has taken its `QUIT`.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use super::{Connection, Way};
-use crate::requests::{Requests, first_blocking, mutes, written_keys};
+use crate::requests::{Requests, first_blocking, mutes, takes_elements, written_keys};
 use crate::unsettled::{Ticket, give_receipt};
 
 /// An application has given up if it closes when nothing has moved for so long,
@@ -215,6 +215,11 @@ impl Connection {
             self.refuse_requests(why, is_in_doubt);
         }
         let owes_receipt = self.session.owes_receipt && matches!(end, End::Closed | End::GivenUp(_));
+        let may_finish = ticket.is_some()
+            && matches!(end, End::Closed)
+            && self.shared.backlog.is_there()
+            && !owes_receipt
+            && !takes_elements(self.session.step());
         let Connection {
             shared,
             application,
@@ -225,8 +230,8 @@ impl Connection {
             mut memory,
             ..
         } = self;
-        let mut quitting = None;
-        // This closes the lanes, unless the `END` of the current one is needed. An attempt to connect must go now: others wait for its link.
+        let mut kept = None;
+        // This closes the lanes, unless an answer on the current one is needed. An attempt to connect must go now: others wait for its link.
         if let Some(mut lane) = way.into_lane() {
             node = Some(lane.seat.address().into());
             let parked = visits.parked.iter_mut().map(Box::as_mut);
@@ -235,15 +240,19 @@ impl Connection {
                 // An idle lane has room for it.
                 poll_fn(|cx| Poll::Ready(lane.send(cx))).await;
             }
-            quitting = (has_quit && owes_receipt).then_some(lane);
+            kept = (has_quit && owes_receipt || may_finish).then_some(lane);
         }
         visits.end(&shared.visitors);
         memory.set(application.bytes() + session.sent.len());
         let settling = async {
             match (ticket, node) {
-                (Some(ticket), Some(node)) => ticket.abandon(&mut session, node).await,
+                (Some(ticket), Some(node)) => {
+                    ticket
+                        .settle(&mut session, kept.filter(|_| may_finish), node)
+                        .await
+                }
                 (None, Some(node)) if owes_receipt => {
-                    give_receipt(&shared.nodes, &mut session, quitting, node).await;
+                    give_receipt(&shared.nodes, &mut session, kept, node).await;
                 }
                 _ => {}
             }
