@@ -26,7 +26,10 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 const TRIES: usize = 3;
 /// The best rate is that of one of these numbers of clients, which wait for each reply.
 const CLIENTS: [usize; 3] = [8, 48, 288];
-const MEASURED: Duration = Duration::from_millis(1500);
+/// The time for trying each number, and for measuring the best one. The highest of several short trials would be too high by chance.
+const TRIED: Duration = Duration::from_millis(1000);
+const MEASURED: Duration = Duration::from_millis(2500);
+const WARMING: Duration = Duration::from_millis(400);
 /// The offered rates during and after the overload, as multiples of the best one.
 const OVERLOAD: f64 = 5.0;
 const CALM: f64 = 0.2;
@@ -198,28 +201,35 @@ impl Clients {
         }
     }
 
-    async fn best_rate(self: &Rc<Self>) -> f64 {
-        let mut best: f64 = 0.0;
+    /// The rate of this number of clients that wait for each reply.
+    async fn rate_of(self: &Rc<Self>, count: usize, time: Duration) -> f64 {
+        let end = Instant::now() + WARMING + time;
+        let client = |at: usize| {
+            let clients = Rc::clone(self);
+            spawn_local(async move {
+                while Instant::now() < end && clients.attempt(at % clients.addresses.len()).await.is_ok() {}
+            })
+        };
+        let tasks: Vec<_> = (0..count).map(client).collect();
+        sleep(WARMING).await;
+        let (before, began) = (self.answers.get(), Instant::now());
+        sleep(time).await;
+        let rate = (self.answers.get() - before) as f64 / began.elapsed().as_secs_f64();
+        for task in tasks {
+            task.await.expect("a client doesn't panic");
+        }
+        rate
+    }
+
+    async fn best_count(self: &Rc<Self>) -> usize {
+        let mut best = (0.0, CLIENTS[0]);
         for count in CLIENTS {
-            let end = Instant::now() + MEASURED * 4 / 3;
-            let client = |at: usize| {
-                let clients = Rc::clone(self);
-                spawn_local(async move {
-                    while Instant::now() < end && clients.attempt(at % clients.addresses.len()).await.is_ok()
-                    {
-                    }
-                })
-            };
-            let tasks: Vec<_> = (0..count).map(client).collect();
-            sleep(MEASURED / 3).await;
-            let (before, began) = (self.answers.get(), Instant::now());
-            sleep(MEASURED).await;
-            best = best.max((self.answers.get() - before) as f64 / began.elapsed().as_secs_f64());
-            for task in tasks {
-                task.await.expect("a client doesn't panic");
+            let rate = self.rate_of(count, TRIED).await;
+            if rate > best.0 {
+                best = (rate, count);
             }
         }
-        best
+        best.1
     }
 
     fn begin_call(self: &Rc<Self>) {
@@ -287,9 +297,12 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     });
     let seconds = seconds.parse()?;
     let run = async {
-        let best = clients.best_rate().await;
+        let count = clients.best_count().await;
+        let before = clients.rate_of(count, MEASURED).await;
         println!("the overload begins");
-        let (rate, recovery) = clients.offer(best, seconds).await;
+        let (rate, recovery) = clients.offer(before, seconds).await;
+        // The speed of a shared machine drifts.
+        let best = before.midpoint(clients.rate_of(count, MEASURED).await);
         let errors = clients.errors.get();
         println!(r#"{{"best": {best}, "rate": {rate}, "recovery": {recovery}, "errors": {errors}}}"#);
     };

@@ -4,8 +4,9 @@
     python3 -m benches.operations.overload target/release/quorate [--nodes 3 6] [--ways nodes proxy] [--works …]      # about 20 minutes
 
 Each row has a new cluster with one thread for each node, and `maxmemory 300mb`. `flood/client.rs` finds its best rate, offers five times
-that, and then a fifth. Exits with 1 if a row keeps less than half of its best rate, needs more than 4 s to be well again, gets an error,
-has an election, or if a node exceeds the memory that docs/overload.md states. Needs Linux.
+that, and then a fifth. The best rate is the mean of one measurement before and one after. Exits with 1 if a row keeps less than half of its
+best rate, needs more than 4 s to be well again, gets an error, has an election, or if a node exceeds the memory that docs/overload.md
+states. Needs Linux.
 """
 
 import argparse
