@@ -204,7 +204,7 @@ pub(crate) async fn wait_at(mut place: Place, context: &Context, client: &Client
     let admitted = tokio::select! {
         biased;
         () = client.killed() => return None,
-        admitted = context.wait_for(&mut place) => admitted,
+        admitted = context.wait_for(Box::pin(place.wait())) => admitted,
     };
     match admitted {
         Some(pass) if context.is_abandoned() => pass.drop_unused(),

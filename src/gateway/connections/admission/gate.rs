@@ -403,6 +403,14 @@ impl Drop for Pass {
 }
 
 impl Place {
+    /// Waits for the admission, and then for the runtime to look at its sockets. Requests that need no round trip admit one another, so the
+    /// whole queue would otherwise run before any heartbeat is read.
+    pub(crate) async fn wait(&mut self) -> Pass {
+        let pass = self.await;
+        tokio::task::yield_now().await;
+        pass
+    }
+
     /// Leaves the queue, because the client has gone.
     pub(crate) fn give_up(self) {
         self.gate.state.lock().note_quitter(self.since.elapsed(), true);

@@ -70,7 +70,7 @@ impl Intake {
             };
             let pass = match admission.uploads.enter(cost, false, Instant::now()) {
                 Ok(pass) => pass,
-                Err(place) => place.await,
+                Err(mut place) => place.wait().await,
             };
             self.arriving = Some(Box::new(Ticket {
                 pass: Some(pass),

@@ -181,6 +181,18 @@ async fn the_newest_goes_first_only_while_clients_give_up_and_the_oldest_gets_tu
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_long_queue_does_not_run_in_one_pass_of_the_event_loop() {
+    let (gate, all) = (Gate::new(&ADMITTED_TURNS_MAX, 1, None), ADMITTED_TURNS_MAX.get());
+    let first = gate.enter(all, false, Instant::now()).ok();
+    for mut place in (0..20).map(|_| queue(&gate, all)) {
+        tokio::spawn(async move { drop(place.wait().await) });
+    }
+    drop(first);
+    tokio::spawn(tokio::task::yield_now()).await.expect("it runs");
+    assert!(gate.figures(Instant::now()).waiting > 15);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_limit_falls_only_while_clients_give_up() {
     let (admission, small) = (Admission::new(1), work(64, 0, 0, None));
     for (gives_up, admitted) in [(false, 64.0), (true, 32.0)] {
