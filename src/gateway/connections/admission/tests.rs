@@ -126,7 +126,9 @@ async fn a_transaction_queues_for_its_first_reads_and_not_again() {
             let place = first.err().expect("it waits");
             others.pop();
             admission.end(Some(place.await), &mut applicant, open);
+            let next = enter(&admission, &read).err().expect("it waits");
             let last = admission.enter(&read, &mut applicant, Instant::now());
+            drop(next);
             admission.end(
                 last.ok().expect("it goes first"),
                 &mut applicant,
