@@ -249,7 +249,7 @@ impl Connection {
                 (Some(ticket), Some(node)) => {
                     ticket
                         .settle(&mut session, kept.filter(|_| may_finish), node)
-                        .await
+                        .await;
                 }
                 (None, Some(node)) if owes_receipt => {
                     give_receipt(&shared.nodes, &mut session, kept, node).await;
