@@ -240,6 +240,8 @@ bounds! {
     ADMITTED_TURNS_MAX = 16, tiny 1..=2, by Test("each_kind_of_work_waits_only_for_its_own");
     /// The same as for small commands, in bytes, for those that are read only after their admission. They count from their first bytes.
     ADMITTED_UPLOAD_BYTES_MAX = 16 << 20, tiny 128 << 10..=1 << 20, by Test("uploads_wait_for_capacity_long_before_memory_runs_out");
+    /// Those of them up to 1 MiB that a node has received, or is receiving, and has not answered.
+    UPLOADS_BYTES_MAX = 64 << 20, tiny 1 << 20..=4 << 20, by Test("uploads_wait_for_capacity_long_before_memory_runs_out");
     /// Large commands that a node has received, or is receiving, and has not answered. Further ones wait in their sockets.
     LARGE_COMMANDS_BYTES_MAX = 2 * COMMAND_BYTES_MAX, tiny COMMAND_BYTES_MAX..=COMMAND_BYTES_MAX, by Test("commands_wait_for_room");
     /// Large `MULTI` queues of a node, all together.

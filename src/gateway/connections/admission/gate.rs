@@ -50,7 +50,9 @@ type Periods = [u64; 2];
 
 struct State {
     limit: f64,
-    most: f64,
+    most: usize,
+    /// How many times as long as usual its periods of work are.
+    stretch: u32,
     work: Window,
     /// Set if the costs are bytes that requests keep.
     memory_bound: Option<&'static Bound>,
@@ -130,10 +132,11 @@ impl Gate {
         threads: usize,
         memory_bound: Option<&'static Bound>,
     ) -> Arc<Gate> {
-        let most = (bound.get() * threads) as f64;
+        let most = bound.get() * threads;
         let state = State {
-            limit: most,
+            limit: most as f64,
             most,
+            stretch: 1,
             work: Window::new(),
             memory_bound,
             memory: Window::new(),
@@ -149,6 +152,12 @@ impl Gate {
             bound,
             state: state.into(),
         })
+    }
+
+    /// Lets requests count ten times as long. Otherwise a slow leader would get further megabytes each second, until it loses its groups.
+    pub(super) fn for_bytes(self: Arc<Self>) -> Arc<Gate> {
+        self.state.lock().stretch = 10;
+        self
     }
 
     /// Admits a request at once, or queues it. One that `goes_first` is admitted beyond the limit.
@@ -253,17 +262,16 @@ impl Gate {
 impl State {
     /// However large uploads are, two may run, so that one is read while the other is replicated.
     fn work_of(&self, cost: usize) -> usize {
-        self.memory_bound
-            .map_or(cost, |_| cost.min(self.most as usize / 2))
+        self.memory_bound.map_or(cost, |_| cost.min(self.most / 2))
     }
 
     fn has_memory_for(&self, cost: usize) -> bool {
         self.memory_bound
-            .is_none_or(|bound| self.memory.fits(cost, bound.get()))
+            .is_none_or(|bound| self.memory.fits(cost, bound.get() as f64))
     }
 
     fn fits(&self, cost: usize) -> bool {
-        self.work.fits(self.work_of(cost), self.limit as usize) && self.has_memory_for(cost)
+        self.work.fits(self.work_of(cost), self.limit) && self.has_memory_for(cost)
             || mutant::is(Mutant::AllWorkAdmitted)
     }
 
@@ -281,12 +289,12 @@ impl State {
     fn advance(&mut self, now: Instant) {
         self.memory.advance(now, MEMORY_PERIOD);
         let period = if self.has_outage { SHORT_PERIOD } else { PERIOD };
-        if let lapsed @ 1.. = self.work.advance(now, period) {
+        if let lapsed @ 1.. = self.work.advance(now, period * self.stretch) {
             self.adapt(lapsed, Duration::MAX);
         }
         let is_over = |quitters: &mut Quitters| now >= quitters.last_at + QUITTER_COUNTS;
         if self.quitters.take_if(is_over).is_some() {
-            self.limit = self.most;
+            self.limit = self.most as f64;
         }
     }
 
@@ -297,7 +305,8 @@ impl State {
         };
         let is_slow = took > TARGET_MIN.max(quitters.timeout / TIMEOUT_PARTS) && !self.has_outage;
         let change = work as f64 * if is_slow { -0.5 } else { 0.25 };
-        self.limit = (self.limit + change).clamp(self.most / FLOOR_PART, self.most);
+        let most = self.most as f64;
+        self.limit = (self.limit + change).clamp(most / FLOOR_PART, most);
     }
 
     fn takes_newest(&self) -> bool {

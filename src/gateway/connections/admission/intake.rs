@@ -68,7 +68,7 @@ impl Intake {
             } else {
                 (unfinished, SMALL_TICKET)
             };
-            let pass = match admission.uploads.enter(cost, false, Instant::now()) {
+            let pass = match admission.enter_upload(cost) {
                 Ok(pass) => pass,
                 Err(mut place) => place.wait().await,
             };

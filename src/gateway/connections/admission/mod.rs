@@ -26,8 +26,9 @@ use self::gate::Gate;
 pub(crate) use self::gate::{Figures, Pass, Place};
 use quorate_base::bounds::{
     ADMITTED_BULK_MAX, ADMITTED_COMMANDS_MAX, ADMITTED_SCRIPT_MICROS_MAX, ADMITTED_TURNS_MAX,
-    ADMITTED_UPLOAD_BYTES_MAX, LARGE_COMMANDS_BYTES_MAX, SCRIPTS_RUNNING_MAX,
+    ADMITTED_UPLOAD_BYTES_MAX, LARGE_COMMANDS_BYTES_MAX, SCRIPTS_RUNNING_MAX, UPLOADS_BYTES_MAX,
 };
+use quorate_base::limits::LARGE_BYTES;
 use quorate_cluster::Overload;
 
 /// The size, and the running time of a script, that cost as much as one small command.
@@ -35,6 +36,8 @@ const COMMAND_BYTES: usize = 1 << 10;
 const COMMAND_MICROS: usize = 10;
 /// The highest cost of light work, in small commands.
 const LIGHT: usize = 64;
+/// The most that an open transaction costs between its round trips.
+const OPEN: usize = 4;
 /// Disputed keys are divided among several gates, so that one of them rarely holds up another.
 const TURN_GATES: usize = 8;
 /// A node is overloaded if a request has been waiting for this long, or if this number of requests has been dropped lately.
@@ -75,8 +78,9 @@ pub(crate) struct Ended {
 }
 
 pub(crate) struct Admission {
-    /// Large requests, from their first bytes to their replies.
-    pub uploads: Arc<Gate>,
+    /// Large requests, from their first bytes to their replies: those up to [`LARGE_BYTES`], and the others. Two of those may have all
+    /// their memory for minutes.
+    uploads: [Arc<Gate>; 2],
     commands: Arc<Gate>,
     values: Arc<Gate>,
     batches: Arc<Gate>,
@@ -92,13 +96,10 @@ type Kind<'a> = (&'static str, &'static str, &'a [Arc<Gate>]);
 impl Admission {
     pub(crate) fn new(threads: usize) -> Admission {
         Admission {
-            uploads: Gate::new(
-                &ADMITTED_UPLOAD_BYTES_MAX,
-                threads,
-                Some(&LARGE_COMMANDS_BYTES_MAX),
-            ),
+            uploads: [&UPLOADS_BYTES_MAX, &LARGE_COMMANDS_BYTES_MAX]
+                .map(|memory| Gate::new(&ADMITTED_UPLOAD_BYTES_MAX, threads, Some(memory))),
             commands: Gate::new(&ADMITTED_COMMANDS_MAX, threads, None),
-            values: Gate::new(&ADMITTED_BULK_MAX, threads, None),
+            values: Gate::new(&ADMITTED_BULK_MAX, threads, None).for_bytes(),
             batches: Gate::new(&ADMITTED_BULK_MAX, threads, None),
             scripts: Gate::new(&ADMITTED_SCRIPT_MICROS_MAX, threads, None),
             // Turns on a key follow each other, however many threads there are.
@@ -111,7 +112,7 @@ impl Admission {
         let one = std::slice::from_ref;
         [
             ("commands", "small commands", one(&self.commands)),
-            ("uploads", "large requests", one(&self.uploads)),
+            ("uploads", "large requests", &self.uploads),
             ("values", "large values", one(&self.values)),
             ("batches", "long pipelines and transactions", one(&self.batches)),
             ("scripts", "slow scripts", one(&self.scripts)),
@@ -153,6 +154,11 @@ impl Admission {
         entered.map(Some)
     }
 
+    /// Asks for the memory to read a request of this size.
+    pub(crate) fn enter_upload(&self, bytes: usize) -> Result<Pass, Place> {
+        self.uploads[usize::from(bytes > LARGE_BYTES)].enter(bytes, false, Instant::now())
+    }
+
     /// To be called when requests have run, with their pass if they needed one. Returns that, unless the connection keeps it.
     pub(crate) fn end(&self, pass: Option<Pass>, applicant: &mut Applicant, ended: Ended) -> Option<Pass> {
         if ended.is_abandoned {
@@ -166,7 +172,7 @@ impl Admission {
             applicant.transaction = None;
             (applicant.is_admitted, applicant.is_admitted_for_turn) = (false, false);
         }
-        let pass = pass?;
+        let mut pass = pass?;
         if ended.is_in_transaction {
             applicant.is_admitted = true;
             applicant.is_admitted_for_turn |= self.turns.iter().any(|gate| pass.is_of(gate));
@@ -178,6 +184,8 @@ impl Admission {
         }
         // Heavy work that follows would wait for a heavy pass.
         if ended.is_in_transaction && applicant.transaction.is_none() && pass.cost() <= LIGHT {
+            // Its replies are gone, and its client may think for long.
+            pass.resize(pass.cost().min(OPEN));
             applicant.transaction = Some(pass);
             return None;
         }
@@ -186,7 +194,9 @@ impl Admission {
 
     /// Whether heavy work waits. Reading more of it would only move the queue from the sockets into memory.
     pub(crate) fn is_backed_up(&self) -> bool {
-        self.batches.has_queue() || self.values.has_queue() || self.uploads.has_queue()
+        self.batches.has_queue()
+            || self.values.has_queue()
+            || self.uploads.iter().any(|gate| gate.has_queue())
     }
 
     /// Tells whether some shards have no leader while others serve. Requests for the former must not keep out those for the latter.
@@ -198,7 +208,7 @@ impl Admission {
 
     /// The memory that is reserved for large requests.
     pub(crate) fn bytes(&self) -> usize {
-        self.uploads.memory()
+        self.uploads.iter().map(|gate| gate.memory()).sum()
     }
 
     /// The name, the description and the figures of each kind of work.

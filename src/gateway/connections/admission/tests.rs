@@ -98,8 +98,8 @@ async fn new_connections_are_expected_to_get_replies_like_other_new_ones() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_counts_between_its_round_trips() {
     let (admission, mut applicant) = (Admission::new(1), Applicant::default());
-    for (is_in_transaction, used) in [(true, 2), (true, 2), (false, 0)] {
-        let pass = enter(&admission, &work(2, 0, 0, None)).ok().flatten();
+    for (is_in_transaction, used) in [(true, OPEN), (true, OPEN), (false, 0)] {
+        let pass = enter(&admission, &work(2, 50 << 10, 0, None)).ok().flatten();
         let ended = Ended {
             is_in_transaction,
             ..Ended::default()
@@ -239,6 +239,14 @@ async fn requests_that_are_stuck_soon_stop_counting() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_slow_leader_gets_no_further_large_values() {
+    let admission = Admission::new(1);
+    let (_slow, mut place) = fill(&admission, &work(1, 900 << 10, 0, None));
+    sleep(4 * TIMEOUT).await;
+    assert!(poll!(&mut place).is_pending());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_place_that_is_dropped_after_its_admission_frees_it() {
     let admission = Admission::new(1);
     let (passes, place) = fill(&admission, &work(3000, 0, 0, None));
@@ -277,21 +285,20 @@ async fn commands_wait_for_room() {
     let admission = Admission::new(1);
     let mut first = reserved(&admission, 2 * LARGE_BYTES, usize::MAX).await;
     let mut second = reserved(&admission, COMMAND_BYTES_MAX, COMMAND_BYTES_MAX).await;
-    let mut third = pin!(reserved(&admission, LARGE_BYTES / 8, usize::MAX));
+    let mut third = pin!(reserved(&admission, 3 * LARGE_BYTES, 3 * LARGE_BYTES));
     second.note_arrival();
     sleep(10 * TIMEOUT).await;
     assert!(
         poll!(&mut third).is_pending(),
         "a command counts until it is answered"
     );
+    let smaller = reserved(&admission, LARGE_BYTES, usize::MAX).now_or_never();
+    drop(smaller.expect("it has memory of its own"));
     first.note_arrival();
     let _third = third.await;
-    assert_eq!(
-        admission.bytes(),
-        COMMAND_BYTES_MAX + 2 * LARGE_BYTES + LARGE_BYTES / 8
-    );
+    assert_eq!(admission.bytes(), COMMAND_BYTES_MAX + 5 * LARGE_BYTES);
     second.release();
-    assert_eq!(admission.bytes(), 2 * LARGE_BYTES + LARGE_BYTES / 8);
+    assert_eq!(admission.bytes(), 5 * LARGE_BYTES);
     LARGE_COMMANDS_BYTES_MAX.assert_reached();
 }
 
@@ -305,7 +312,8 @@ async fn uploads_wait_for_capacity_long_before_memory_runs_out() {
     while let Ok(intake) = tokio::time::timeout(2 * TIMEOUT, upload()).await {
         stuck.push(intake);
     }
-    assert_eq!(admission.bytes(), LARGE_COMMANDS_BYTES_MAX.get());
+    assert_eq!(admission.bytes(), UPLOADS_BYTES_MAX.get());
+    UPLOADS_BYTES_MAX.assert_reached();
     assert!(began.elapsed() < 12 * TIMEOUT, "stuck ones count only as memory");
 }
 

@@ -25,8 +25,8 @@ impl Window {
     }
 
     /// A cost beyond the limit fits if it is alone.
-    pub(super) fn fits(&self, cost: usize, limit: usize) -> bool {
-        self.used() == 0 || self.used() + cost <= limit
+    pub(super) fn fits(&self, cost: usize, limit: f64) -> bool {
+        self.used() == 0 || (self.used() + cost) as f64 <= limit
     }
 
     /// Returns the period in which the cost counts.

@@ -121,10 +121,7 @@ impl Session {
         let (admission, unfinished) = (&self.shared.admission, steps.unconsumed.unfinished());
         let is_ticket = count == 0;
         let entered = if is_ticket && needs_ticket(unfinished) && steps.queueing.ticket.is_none() {
-            admission
-                .uploads
-                .enter(unfinished, false, Instant::now())
-                .map(Some)
+            admission.enter_upload(unfinished).map(Some)
         } else if !is_ticket && steps.queueing.pass.is_none() {
             steps.queueing.ticket.iter_mut().for_each(Pass::note_arrival);
             let work = self.work_of(&steps.unconsumed.requests()[steps.state.queued..][..count]);
