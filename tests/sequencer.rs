@@ -614,3 +614,20 @@ fn each_wait_of_a_request_is_told_by_itself() {
     ",
     );
 }
+
+#[test]
+fn a_long_queue_of_bulky_requests_does_not_time_out_behind_light_ones() {
+    converse(
+        "
+        a: bulky 700
+        b: bulky 700
+        c: bulky 700
+        light: SET k 1
+        > a light | b=Share c=Share
+        after 1000
+        d: bulky 700
+        next: SET k 2
+        > b c next | d=Share
+    ",
+    );
+}

@@ -193,8 +193,8 @@ pub(crate) fn mutes(sent: &[u8], queued: &[u8]) -> bool {
 }
 
 /// Whether these requests may block, or pop elements that have to be put back if nobody gets them.
-pub(crate) fn takes_elements(bytes: &[u8]) -> bool {
-    let mut specs = Requests::of(&[bytes]).filter_map(|request| commands::find(&request[0]));
+pub(crate) fn takes_elements(parts: &[&[u8]]) -> bool {
+    let mut specs = Requests::of(parts).filter_map(|request| commands::find(&request[0]));
     specs.any(|spec| spec.waiting().is_some() || spec.name.contains("pop"))
 }
 

@@ -13,7 +13,13 @@ use test_support::wire::{Client, Reply, encode};
 pub fn start() -> (Nodes, SocketAddr) {
     let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let line = format!("memcached = \"{address}\"");
-    let nodes = Nodes::start(|text| text.replacen("# memcached = \"127.0.0.1:7301\"", &line, 1));
+    let nodes = Nodes::start(|text| {
+        text.replacen("# memcached = \"127.0.0.1:7301\"", &line, 1)
+            .replace(
+                "# memcached_item_bytes = \"1mb\"",
+                "memcached_item_bytes = \"2mb\"",
+            )
+    });
     (nodes, address)
 }
 
@@ -46,7 +52,7 @@ fn send_long_pipeline(nodes: &Nodes) -> Client {
     )
 }
 
-fn close_sending_side(client: &Client) {
+pub fn close_sending_side(client: &Client) {
     let closed = client
         .sender()
         .and_then(|socket| socket.shutdown(Shutdown::Write));

@@ -9,8 +9,8 @@ use test_support::proxy::Proxy;
 use test_support::wait::{eventually, now};
 use test_support::wire::{Client, Reply, encode};
 
-/// More than a node reads at once.
-const VALUE_BYTES: usize = 400 << 10;
+/// Enough to need the same memory as [`Hogs`], and little enough for a socket's buffers.
+const VALUE_BYTES: usize = 1025 << 10;
 /// A plain client's hang-up is hidden behind its request, and counts as giving up only after such a wait.
 const HIDDEN: Duration = Duration::from_millis(100);
 
@@ -90,6 +90,30 @@ fn a_large_write_waits_in_its_socket_and_is_dropped_if_its_client_gives_up() {
 }
 
 #[test]
+fn so_does_a_pipeline_of_large_writes() {
+    let nodes = Nodes::start(|text| text);
+    let pipeline = |key: &str| [set(key), encode(&["SET", "more", &"x".repeat(200 << 10)])].concat();
+    wait_or_give_up(&nodes, || nodes.client(1), pipeline);
+}
+
+#[test]
+fn a_client_that_wants_no_replies_has_not_given_up() {
+    let nodes = Nodes::start(|text| text);
+    let (mut hogs, mut client) = (Hogs::at(&nodes), nodes.client(1));
+    let requests = [encode(&["CLIENT", "REPLY", "OFF"]), set("k")].concat();
+    client.send(&requests).expect("it is sent");
+    let waiting = || metric(&nodes, 1, "quorate_admission_waiting{kind=\"uploads\"}");
+    hogs.until("it waits", || waiting() == Some(1));
+    let began = now();
+    hogs.until("it has waited for long", || now() >= began + HIDDEN);
+    drop((client, hogs));
+    let mut other = nodes.client(1);
+    eventually("it runs", READY, || {
+        (other.call(&["EXISTS", "k"]).ok()? == Reply::Int(1)).then_some(())
+    });
+}
+
+#[test]
 fn so_does_that_of_a_memcached_client() {
     let (nodes, memcached) = super::abandoned::start();
     let write =
@@ -133,13 +157,37 @@ fn the_proxy_finds_a_hang_up_behind_a_large_write_before_its_turn() {
     assert_eq!(proxy.metric("abandoned_steps_total"), 0);
 }
 
+/// A proxy that lags reads a request and its client's hang-up together. That may not be so in each try, but is in most.
+#[test]
+fn an_overloaded_proxy_pops_nothing_for_a_client_that_has_gone() {
+    let nodes = Nodes::start(|text| text);
+    let proxy = Proxy::start(&[nodes.address(1)], &[]);
+    let (mut hogs, mut other, mut uploads) = (Hogs::at(&nodes), proxy.client(), Vec::new());
+    eventually("a pop is dropped", READY, || {
+        other.call(&["DEL", "jobs"]).expect("it is answered");
+        other.call(&["RPUSH", "jobs", "job"]).expect("it is answered");
+        let mut upload = at_node_1(&proxy);
+        upload.send(&set("k")[..32 << 10]).expect("it is sent");
+        uploads.push(upload);
+        let waiting = || metric(&nodes, 1, "quorate_admission_waiting{kind=\"uploads\"}");
+        hogs.until("it waits", || waiting() == uploads.len().try_into().ok());
+        let mut worker = proxy.client();
+        worker.send(&encode(&["LPOP", "jobs"])).expect("it is sent");
+        super::abandoned::close_sending_side(&worker);
+        worker.receive().is_err().then_some(())
+    });
+    eventually("the job is there", READY, || {
+        (other.call(&["LLEN", "jobs"]).ok()? == Reply::Int(1)).then_some(())
+    });
+}
+
 /// The proxy may hold an upload back behind the write of a closed connection. If that waited for its ticket, both would wait for a minute.
 #[test]
 fn an_upload_that_pauses_at_the_proxy_leaves_its_memory_to_others() {
     let nodes = Nodes::start(|text| text);
     let proxy = Proxy::start(&[nodes.address(1)], &[]);
     let (mut client, request) = (at_node_1(&proxy), set("k"));
-    let is_reserved = || metric(&nodes, 1, "quorate_memory_used_bytes{by=\"requests\"}") >= Some(400 << 10);
+    let is_reserved = || metric(&nodes, 1, "quorate_memory_used_bytes{by=\"requests\"}") >= Some(1 << 20);
     let mut sent = 16 << 10;
     client.send(&request[..sent]).expect("it is sent");
     eventually("it has a ticket", READY, || {

@@ -14,10 +14,10 @@ use bytes::{BufMut, BytesMut};
 use futures::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::admission::intake::Intake;
-use super::admission::{Pass, Place};
+use super::admission::{Admission, Pass, Place};
 use super::alarms::{Alarm, Alarms};
 use super::clients::Client;
 use quorate_base::bounds::{NODE_READ_AHEAD_PARTS_MAX, READ_AHEAD_PARTS_MAX};
@@ -116,9 +116,28 @@ impl HangUp {
 
     /// Whether the client has given up while a large request waited unread. It may also have hung up at once. But the two look alike, and
     /// a write that nobody has acknowledged may be lost, while one that overwrites its client's later ones must not run.
-    pub(crate) fn has_left(&mut self, intake: &Intake, stream: &mut Stream, buffer: &mut BytesMut) -> bool {
-        // With more requests behind it, this is a bulk load, which expects all of them to run.
-        intake.unread_for() >= LOOK + GAVE_UP && self.has_ended(stream, buffer, false)
+    pub(crate) async fn has_left(
+        &mut self,
+        intake: &Intake,
+        admission: &Admission,
+        stream: &mut Stream,
+        buffer: &mut BytesMut,
+    ) -> bool {
+        let unread = intake.unread_for();
+        if unread < LOOK + GAVE_UP {
+            return false;
+        }
+        // After a short wait without overload, more requests behind it are a bulk load, which expects all of them to run.
+        let is_pipeline = !self.has_ended(stream, buffer, false)
+            && !buffer.is_empty()
+            && (unread >= GAVE_UP_UNANSWERED || admission.overload().is_some());
+        // Its rest is still in the client's kernel, and comes only as this end makes room.
+        while is_pipeline
+            && !self.caller.has_hung_up()
+            && self.make_room(buffer, true)
+            && Box::pin(timeout(LOOK, self.read(stream, buffer))).await.is_ok()
+        {}
+        self.caller.has_hung_up()
     }
 
     pub(crate) fn abandon_if_ended(&mut self, stream: &mut Stream, buffer: &mut BytesMut) {

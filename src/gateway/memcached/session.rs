@@ -172,7 +172,10 @@ impl Session {
         buffer: &mut BytesMut,
         hang_up: &mut HangUp,
     ) -> Option<Option<Pass>> {
-        if hang_up.has_left(&self.intake, stream, buffer) {
+        if hang_up
+            .has_left(&self.intake, &self.shared.admission, stream, buffer)
+            .await
+        {
             return None;
         }
         let commands = || self.waiting.iter().flat_map(|request| &request.commands);

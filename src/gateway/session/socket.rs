@@ -131,7 +131,11 @@ impl Session {
         input: &mut Input,
         hang_up: &mut HangUp,
     ) -> Result<Option<Pass>, Gone> {
-        if hang_up.has_left(&input.intake, stream, &mut input.buffer) {
+        if !self.replies.is_off()
+            && hang_up
+                .has_left(&input.intake, &self.shared.admission, stream, &mut input.buffer)
+                .await
+        {
             return Err(Gone);
         }
         let place = match self

@@ -75,8 +75,15 @@ impl Connection {
         let has_waited = now >= heard_at.max(self.waits_since) + GAVE_UP
             || now >= heard_at + GAVE_UP_READING
             || self.upload.unread_for(&self.shared.backlog, now) >= GAVE_UP;
+        // An overloaded proxy may be reading a request and a late hang-up together. Only for a pop would running it lose something.
+        let may_lose_pop = || {
+            self.shared.backlog.is_there() && takes_elements(&[&self.session.sent, &self.application.queued])
+        };
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
-        if !self.has_requests() || has_waited && wants_replies() || self.failing.is_some() || self.blocks(now)
+        if !self.has_requests()
+            || (has_waited || may_lose_pop()) && wants_replies()
+            || self.failing.is_some()
+            || self.blocks(now)
         {
             self.upload.note_timeout(&self.shared.backlog, heard_at, now);
             return Err(End::Closed);
@@ -219,7 +226,7 @@ impl Connection {
             && matches!(end, End::Closed)
             && self.shared.backlog.is_there()
             && !owes_receipt
-            && !takes_elements(self.session.step());
+            && !takes_elements(&[self.session.step()]);
         let Connection {
             shared,
             application,

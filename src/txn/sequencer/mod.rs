@@ -8,7 +8,7 @@
 //!
 //! | [`Hold`] | who waits | for what | at most | details |
 //! |---|---|---|---|---|
-//! | `Share` | a bulky request, while light ones come | a log entry with few others of its kind | one entry for each before it | `shares.rs` |
+//! | `Share` | a bulky request, while light ones come | a log entry with few others of its kind | a second | `shares.rs` |
 //! | `Time` | a commit with `Condition::At`, or an awaited `SharedTime` | the time as of which it runs | [`TIMED_WAIT_MS`] | below |
 //! | `Turn` | a plain write | transactions that take turns on its keys | a second, and then one turn | `turns.rs` |
 //! | `Read` | a prepare | a read that transactions have overtaken | a second | `claims.rs` |
@@ -227,7 +227,8 @@ impl<T: Sequenced> Sequencer<T> {
             if matches!(one.hold(), Some(Hold::Memory | Hold::Piggyback)) {
                 continue;
             }
-            let obstacle = if one.bulk > 0 && one.priority == Priority::Usual && self.shares.is_full() {
+            let is_bulky = one.bulk > 0 && one.priority == Priority::Usual;
+            let obstacle = if is_bulky && self.shares.holds(now.saturating_sub(one.arrived)) {
                 Some((Hold::Share, now + LOOK))
             } else {
                 obstacle_to(one, &mut view, preview.as_mut().filter(|_| Some(at) <= last))

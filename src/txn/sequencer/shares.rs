@@ -13,6 +13,8 @@ const BULKY_ITEMS: usize = 256;
 const SHARED_ITEMS: usize = 512;
 /// A light client is expected to come again within this time.
 const EXPECTED: Duration = Duration::from_millis(500);
+/// After this time a bulky request goes in any case, long before it would time out.
+const HELD: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Shares {
@@ -44,9 +46,9 @@ impl Shares {
         };
     }
 
-    /// The first bulky request always fits, so each entry shortens their queue.
-    pub(super) fn is_full(&self) -> bool {
-        self.room == 0
+    /// Whether a bulky request has to wait further. The first one always fits, so each entry shortens their queue.
+    pub(super) fn holds(&self, waited: Duration) -> bool {
+        self.room == 0 && waited < HELD
     }
 
     pub(super) fn take(&mut self, bulk: usize) {

@@ -155,7 +155,7 @@ impl Gate {
     }
 
     /// Lets requests count ten times as long. Otherwise a slow leader would get further megabytes each second, until it loses its groups.
-    pub(super) fn for_bytes(self: Arc<Self>) -> Arc<Gate> {
+    pub(super) fn for_bulk(self: Arc<Self>) -> Arc<Gate> {
         self.state.lock().stretch = 10;
         self
     }

@@ -99,8 +99,8 @@ impl Admission {
             uploads: [&UPLOADS_BYTES_MAX, &LARGE_COMMANDS_BYTES_MAX]
                 .map(|memory| Gate::new(&ADMITTED_UPLOAD_BYTES_MAX, threads, Some(memory))),
             commands: Gate::new(&ADMITTED_COMMANDS_MAX, threads, None),
-            values: Gate::new(&ADMITTED_BULK_MAX, threads, None).for_bytes(),
-            batches: Gate::new(&ADMITTED_BULK_MAX, threads, None),
+            values: Gate::new(&ADMITTED_BULK_MAX, threads, None).for_bulk(),
+            batches: Gate::new(&ADMITTED_BULK_MAX, threads, None).for_bulk(),
             scripts: Gate::new(&ADMITTED_SCRIPT_MICROS_MAX, threads, None),
             // Turns on a key follow each other, however many threads there are.
             turns: std::array::from_fn(|_| Gate::new(&ADMITTED_TURNS_MAX, 1, None)),
