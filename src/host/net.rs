@@ -327,7 +327,7 @@ writes!(WriteHalf);
 
 #[cfg(test)]
 mod tests {
-    use tokio::sync::mpsc::unbounded_channel;
+    use tokio::sync::mpsc::channel;
     use tokio::time::{Instant, sleep};
 
     use super::*;
@@ -340,8 +340,8 @@ mod tests {
             gathered(sleep(soon), || are_giving_up).await;
             assert_eq!(began.elapsed(), expected);
         }
-        let ((connect, mut waiting), began) = (unbounded_channel(), Instant::now());
-        (0..1000).for_each(|number| connect.send(number).expect("it listens"));
+        let ((connect, mut waiting), began) = (channel(1000), Instant::now());
+        (0..1000).for_each(|number| connect.try_send(number).expect("it listens"));
         while !waiting.is_empty() {
             gathered(waiting.recv(), || true).await;
         }
