@@ -53,7 +53,7 @@ impl Backlog {
     }
 
     /// Whether there is any sign of an overload.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_overloaded(&self) -> bool {
         self.has_quitters() || self.has_uploads(Instant::now())
     }
 

@@ -77,7 +77,8 @@ impl Connection {
             || self.upload.unread_for(&self.shared.backlog, now) >= GAVE_UP;
         // An overloaded proxy may be reading a request and a late hang-up together. Only for a pop would running it lose something.
         let may_lose_pop = || {
-            self.shared.backlog.is_there() && takes_elements(&[&self.session.sent, &self.application.queued])
+            self.shared.backlog.is_overloaded()
+                && takes_elements(&[&self.session.sent, &self.application.queued])
         };
         let wants_replies = || !self.is_muted && !mutes(&self.session.sent, &self.application.queued);
         if !self.has_requests()
@@ -224,7 +225,7 @@ impl Connection {
         let owes_receipt = self.session.owes_receipt && matches!(end, End::Closed | End::GivenUp(_));
         let may_finish = ticket.is_some()
             && matches!(end, End::Closed)
-            && self.shared.backlog.is_there()
+            && self.shared.backlog.is_overloaded()
             && !owes_receipt
             && !takes_elements(&[self.session.step()]);
         let Connection {
