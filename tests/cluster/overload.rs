@@ -97,23 +97,6 @@ fn so_does_a_pipeline_of_large_writes() {
 }
 
 #[test]
-fn a_client_that_wants_no_replies_has_not_given_up() {
-    let nodes = Nodes::start(|text| text);
-    let (mut hogs, mut client) = (Hogs::at(&nodes), nodes.client(1));
-    let requests = [encode(&["CLIENT", "REPLY", "OFF"]), set("k")].concat();
-    client.send(&requests).expect("it is sent");
-    let waiting = || metric(&nodes, 1, "quorate_admission_waiting{kind=\"uploads\"}");
-    hogs.until("it waits", || waiting() == Some(1));
-    let began = now();
-    hogs.until("it has waited for long", || now() >= began + HIDDEN);
-    drop((client, hogs));
-    let mut other = nodes.client(1);
-    eventually("it runs", READY, || {
-        (other.call(&["EXISTS", "k"]).ok()? == Reply::Int(1)).then_some(())
-    });
-}
-
-#[test]
 fn so_does_that_of_a_memcached_client() {
     let (nodes, memcached) = super::abandoned::start();
     let write =
@@ -135,6 +118,23 @@ fn so_does_that_of_the_proxy_which_has_no_step_to_abandon() {
     let proxy = Proxy::start(&[nodes.address(1)], &[]);
     wait_or_give_up(&nodes, || at_node_1(&proxy), set);
     assert_eq!(proxy.metric("abandoned_steps_total"), 0);
+}
+
+#[test]
+fn a_client_that_wants_no_replies_has_not_given_up() {
+    let nodes = Nodes::start(|text| text);
+    let (mut hogs, mut client) = (Hogs::at(&nodes), nodes.client(1));
+    let requests = [encode(&["CLIENT", "REPLY", "OFF"]), set("k")].concat();
+    client.send(&requests).expect("it is sent");
+    let waiting = || metric(&nodes, 1, "quorate_admission_waiting{kind=\"uploads\"}");
+    hogs.until("it waits", || waiting() == Some(1));
+    let began = now();
+    hogs.until("it has waited for long", || now() >= began + HIDDEN);
+    drop((client, hogs));
+    let mut other = nodes.client(1);
+    eventually("it runs", READY, || {
+        (other.call(&["EXISTS", "k"]).ok()? == Reply::Int(1)).then_some(())
+    });
 }
 
 /// Otherwise closed connections pile up, until their sockets have all of the kernel's memory for TCP.
